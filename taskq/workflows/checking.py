@@ -31,6 +31,7 @@ from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
 from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMEOUT, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
+from taskq.workflows.runs.mailbox import changed_answer_text
 from taskq.workflows.runs.names import StepNames
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.run import Run
@@ -66,6 +67,8 @@ class Finding(NamedTuple):
 
     problem: Problem
     text: str
+    # If the problem is that answers to signals have changed, their `Mailbox.changed_answers`.
+    answers: Mapping[str, int] | None = None
 
 
 class _NewStep(NamedTuple):
@@ -273,12 +276,20 @@ class CheckedCall(WorkflowCall):
         return ended
 
 
-def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool) -> Finding | None:
+def check(
+    page: StepPage,
+    play: Callable[[Replay], Ended],
+    *,
+    is_suspended: bool,
+    earlier_answers: Mapping[str, int] | None = None,
+) -> Finding | None:
     """Returns the problem that a workflow would have, or None if it would continue normally.
 
     - `page`: all stored steps of the workflow.
     - `play`: calls the workflow's function with the given host.
     - `is_suspended`: whether the workflow is currently waiting.
+    - `earlier_answers`: the `Finding.answers` of an earlier check with the same code. A changed
+      answer is then a problem only if it has changed in the same way in both checks.
     """
     replay = Replay(page)
     ended = play(replay)
@@ -291,9 +302,24 @@ def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool
     is_definite = finding is not None and finding.problem is not Problem.UNCHECKED
     if is_definite:
         return finding
-    if run.steps.contradiction:
-        return Finding(Problem.CONTRADICTS, run.steps.contradiction)
-    return _check_undos(run, is_suspended=is_suspended) or finding
+    about_answers = _check_answers(run.mailbox.changed_answers, earlier_answers)
+    if about_answers is not None and about_answers.problem is Problem.CONTRADICTS:
+        return about_answers
+    return _check_undos(run, is_suspended=is_suspended) or finding or about_answers
+
+
+def _check_answers(changed: Mapping[str, int], earlier: Mapping[str, int] | None) -> Finding | None:
+    """Reports the answers to signals that differ from the stored answers."""
+    if not changed:
+        return None
+    for step, checksum in changed.items():
+        if earlier is None or earlier.get(step) == checksum:
+            return Finding(Problem.CONTRADICTS, changed_answer_text(step), changed)
+    text = (
+        f"Its answer to a signal differs in each replay ({next(iter(changed))}). "
+        "Take times from taskq.now(), and random values from a step."
+    )
+    return Finding(Problem.UNCHECKED, text)
 
 
 def _is_running_undos(run: Run) -> bool:

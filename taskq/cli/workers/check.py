@@ -11,8 +11,9 @@ import asyncio
 import os
 import re
 import sys
+import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from functools import partial
@@ -57,6 +58,9 @@ _EXAMPLE_COUNT = 3
 # A replay stalls if its code blocks outside a step. After this many consecutive stalls of workflows
 # with the same name, the remaining workflows with that name are skipped.
 _STALL_COUNT_MAX = 3
+# The pause between two replays whose answers to signals are compared. After this time, even a
+# timestamp in whole seconds has changed.
+_REPLAY_GAP_SECS = 1.0
 _HEADINGS = {
     Problem.DIES: "would die",
     Problem.REPEATS: "would repeat work",
@@ -120,11 +124,34 @@ def _check_all(app: App, target: str, client: Client) -> _Report:
         task_ids = _candidates(client, SearchProgress("Searching", show_status))
         with Replayer(workload) as replayer:
             checker = _Checker(workload, {app.worker_graph().queue, *workload.queues}, replayer)
+            changed_answers: dict[UUID, Mapping[str, int]] = {}
             for number, workflow in enumerate(_read_all(client, task_ids)):
                 show_status(f"Checking: {count_text(number)} of {counted(len(task_ids), 'task')}")
-                if workflow is not None and checker.is_workflow(workflow):
-                    report.add(workflow.task, checker.check(workflow))
+                if workflow is None or not checker.is_workflow(workflow):
+                    continue
+                finding = checker.check(workflow)
+                if finding is not None and finding.answers:
+                    changed_answers[workflow.task.id] = finding.answers
+                else:
+                    report.add(workflow.task, finding)
+            if changed_answers:
+                show_status(f"Checking again: {counted(len(changed_answers), 'workflow')}")
+                _check_again(client, checker, changed_answers, report)
     return report
+
+
+def _check_again(
+    client: Client, checker: _Checker, answers: Mapping[UUID, Mapping[str, int]], report: _Report
+) -> None:
+    """Replays the workflows whose answers have changed once more, and reports their findings.
+
+    An answer that differs between the two replays, such as a timestamp, says nothing about a change
+    of the code. `answers` has the `Finding.answers` of each workflow's first replay.
+    """
+    time.sleep(_REPLAY_GAP_SECS)
+    for workflow in _read_all(client, list(answers)):
+        if workflow is not None:
+            report.add(workflow.task, checker.check(workflow, answers[workflow.task.id]))
 
 
 class _Workflow(NamedTuple):
@@ -217,16 +244,21 @@ class _Checker:
         is_ordinary_task = is_defined and not self._workload.is_workflow(task.name)
         return has_begun or not is_ordinary_task
 
-    def check(self, workflow: _Workflow) -> Finding | None:
+    def check(
+        self, workflow: _Workflow, earlier_answers: Mapping[str, int] | None = None
+    ) -> Finding | None:
         """Replays a workflow, and returns the problem that was found, or None."""
         try:
-            return self._finding(*workflow)
+            return self._finding(workflow, earlier_answers)
         except Unchecked as error:
             if isinstance(error, Stalled):
                 self._stalls[workflow.task.name] += 1
             return Finding(Problem.UNCHECKED, str(error))
 
-    def _finding(self, task: TaskStatus, page: StepPage) -> Finding | None:
+    def _finding(
+        self, workflow: _Workflow, earlier_answers: Mapping[str, int] | None
+    ) -> Finding | None:
+        task, page = workflow
         workload = self._workload
         payload = task.payload or b""
         function = workload.find(task.name) if workload.is_workflow(task.name) else None
@@ -249,7 +281,7 @@ class _Checker:
         if self._stalls[task.name] >= _STALL_COUNT_MAX:
             raise Unchecked("It was not tried, because others of this name wait outside a step.")
         play = partial(self._replayer.play, function, task)
-        finding = check(page, play, is_suspended=task.suspended)
+        finding = check(page, play, is_suspended=task.suspended, earlier_answers=earlier_answers)
         self._stalls[task.name] = 0
         return finding
 

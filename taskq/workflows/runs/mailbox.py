@@ -30,6 +30,7 @@ from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref
+from zlib import crc32
 
 from taskq.errors import NotAnswered
 from taskq.functions.rules import NoRetry
@@ -102,6 +103,8 @@ class Mailbox:
         # The (signal, reader) of each unanswered signal, by `name/key`. An item is removed when its
         # reader waits for the next signal of that name.
         self._held: dict[str, tuple[Step, Caller]] = {}
+        # A checksum of each answer that differs from the stored answer, by the name of its step.
+        self.changed_answers: dict[str, int] = {}
 
     def numbered(self, name: str, separator: str) -> str:
         """Returns a unique step name. If `name` was used before, a count is appended."""
@@ -377,7 +380,7 @@ class Mailbox:
         stored = run.steps.use(step, ANSWER, is_checked=True)
         if stored is None:
             run.exchange.store(run.codec.result(step, ANSWER, packed))
-        elif stored.outcome == OK and not run.steps.contradiction:
+        elif stored.outcome == OK:
             self._compare_answer(name, stored, packed, schema)
 
     def _check_answer_size(self, title: str, step: str, size: int) -> None:
@@ -414,11 +417,8 @@ class Mailbox:
             earlier = run.steps.value(stored, Schema(codec=None))  # Decrypts the bytes.
         if earlier == packed or _are_equal(earlier, packed, schema):
             return
-        run.steps.contradiction = (
-            f"Its replay answers the signal {name!r} differently than the workflow has answered "
-            f"it ({stored.name}). Put a changed rule into a step, or under taskq.patched()."
-        )
-        text = f"Task {run.context.name} {run.context.id}: {run.steps.contradiction}"
+        self.changed_answers[stored.name] = crc32(packed)
+        text = f"Task {run.context.name} {run.context.id}: {changed_answer_text(stored.name)}"
         warn_once(_log, text, (run.context.id, name))
 
     def _refuse(self, signal: Step, why: str) -> None:
@@ -431,6 +431,15 @@ class Mailbox:
 
     def _held_of(self, name: str) -> list[tuple[Step, Caller]]:
         return [held for key, held in self._held.items() if key.startswith(name + SEPARATOR)]
+
+
+def changed_answer_text(step: str) -> str:
+    """Returns the warning that a replay's answer differs from the answer stored in `step`."""
+    name = step.partition(SEPARATOR)[0]
+    return (
+        f"Its replay answers the signal {name!r} differently than the workflow has answered "
+        f"it ({step}). Put a changed rule into a step, or under taskq.patched()."
+    )
 
 
 def _are_equal(first: bytes | None, second: bytes, schema: Schema) -> bool:

@@ -113,8 +113,6 @@ class RunSteps:
         self.defaults: dict[str, dict[str, Any]] = {}
         # A warning for the command `taskq check` that stored results may belong to other calls.
         self.doubt = ""
-        # A warning for `taskq check` that this run answers a signal differently than before.
-        self.contradiction = ""
         # If earlier runs have crashed, a step may be blamed and stored as failed. This says whether
         # that has happened in this run (see `Attempts.check_lost_runs`).
         self.has_blamed_step = False

@@ -7,9 +7,11 @@ import gc
 import json
 import sys
 import threading
-from collections.abc import Iterator
+import time
+import uuid
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import islice
+from itertools import count, islice
 from types import ModuleType
 from typing import Any
 
@@ -564,3 +566,70 @@ def test_a_replay_contradicts_an_answer(shop: Shop, codec: Any) -> None:
     assert shop.problems() == []
     fee = 1
     assert shop.problems() == ["contradicts"]
+
+
+@pytest.mark.parametrize("stamp", [time.time, count().__next__, lambda: uuid.uuid4().hex])
+def test_an_answer_that_differs_in_each_replay_gets_a_warning(
+    shop: Shop, stamp: Callable[[], object]
+) -> None:
+    added = library.Signal("added", int, answer=dict)
+
+    def cart() -> None:
+        for price in added.each():
+            added.answer({"price": price, "stamp": stamp()})
+
+    handle = shop.begin(cart)
+    added.send(handle, 4)
+    shop.work()
+    assert shop.problems() == ["unchecked"]
+
+
+def test_an_answer_with_a_time_in_whole_seconds_gets_a_warning(shop: Shop) -> None:
+    added = library.Signal("added", int, answer=int)
+    secs_ago = 60
+
+    def cart() -> None:
+        for _ in added.each():
+            added.answer(int(time.time()) - secs_ago)
+
+    handle = shop.begin(cart)
+    added.send(handle, 4)
+    shop.work()
+    secs_ago = 0
+    assert shop.problems() == ["unchecked"]
+
+
+def test_a_timestamp_in_an_earlier_answer_does_not_hide_a_changed_rule(shop: Shop) -> None:
+    booked = library.Signal("booked", int, answer=float)
+    fee = 0
+
+    def account() -> None:
+        for amount in booked.each():
+            booked.answer(amount - fee if amount else time.time())
+
+    handle = shop.begin(account)
+    booked.send(handle, 0)
+    booked.send(handle, 100)
+    shop.work()
+    fee = 1
+    assert shop.problems() == ["contradicts"]
+
+
+def test_a_timestamp_in_an_answer_does_not_hide_a_rollback(shop: Shop) -> None:
+    booked = library.Signal("booked", int, answer=float)
+    rolls_back = False
+
+    def account() -> None:
+        library.undo(shop.pack.spec())
+        booked.wait()
+        booked.answer(time.time())
+        if rolls_back:
+            library.rollback()
+        go.wait()
+
+    handle = shop.begin(account)
+    booked.send(handle, 100)
+    shop.work()
+    rolls_back = True
+    (finding,) = shop.check()["findings"]
+    assert finding["text"] == "It would roll back at a place that it has passed."
