@@ -241,6 +241,11 @@ class _CheckedRun(Run):
         # asyncio tasks.
         self.waits_at = ""
 
+    @property
+    def clock_lag_secs(self) -> float:
+        # No other task runs in this process, so the clock may get ahead instead of waiting.
+        return 0.0
+
     def lacks(self, level: int) -> bool:
         # The copied steps do not say which features the cluster supports, so assume all of them.
         return False

@@ -8,6 +8,10 @@ long a turn takes.
 While the run replays stored results, its timers are paused. The clock instead jumps forward to each
 timer that fired in an earlier run.
 
+The workflow's code may share its readings of the clock with other tasks, for example in a rate
+limiter. So the clock should not get ahead of the real loop's. A replay therefore begins behind the
+real time, by the total that it is going to skip.
+
 The real event loop knows only one timer for the run. That is the *alarm*, which is set for the
 earliest of the run's timers.
 """
@@ -61,6 +65,8 @@ class Timer(Source):
     length: float = 0.0
     # The deadline in terms of `Clock.elapsed`.
     due: float = 0.0
+    # The deadline in terms of `Clock.skippable_secs`.
+    skips_to: float = 0.0
     # Whether an earlier run, under taskq 0.4.0, recorded this timer; see `interruptions.py`.
     is_noted: bool = False
 
@@ -78,8 +84,15 @@ class Clock:
         self._on_due = on_due
         # The time that `loop.time()` returns to the workflow's code.
         self.now = hooks.time()
-        # How far jumps have moved `now` ahead of the real loop's time.
+        # How far `now` is ahead of the real loop's time. Negative while a replay has time to skip.
         self._lead = 0.0
+        # The time that a replay skips until it has repeated all timers that have fired so far.
+        # Timers that overlap count once.
+        self.skippable_secs = 0.0
+        # For how long this replay may wait in order to keep `now` from getting ahead.
+        self._patience_secs = 0.0
+        # The real loop's time at which that patience ends. None until the replay first waits.
+        self._patient_until: float | None = None
         # The difference between `elapsed` and the real loop's time, while timers are running.
         self._offset = 0.0
         # The value of `elapsed` while timers are paused.
@@ -97,6 +110,33 @@ class Clock:
         if self._stopped_at is not None:
             return self._stopped_at
         return self._hooks.time() + self._offset
+
+    def set_back(self, secs: float) -> None:
+        """Moves `now` back by the time that the replay will skip. Called before the code begins."""
+        self.now -= secs
+        self._lead = -secs
+        self._patience_secs = secs
+
+    def end_lag(self) -> None:
+        """Lets `now` reach the real time at the next turn, if it is still behind."""
+        self._lead = max(self._lead, 0.0)
+
+    def delay_if_ahead(self, timer: Timer) -> bool:
+        """Returns whether a replayed timer has to wait for the real time. If so, sets the alarm.
+
+        A replay's timers can be longer than the original ones, as with a random backoff. The replay
+        waits for the excess, but at most for as long as the original timers took in total.
+        """
+        real_time = self._hooks.time()
+        if timer.when <= real_time:
+            return False
+        if self._patient_until is None:
+            self._patient_until = real_time + self._patience_secs
+        secs = min(timer.when, self._patient_until) - real_time
+        if secs <= _ALARM_TOLERANCE_SECS:
+            return False
+        self._set_alarm(secs)
+        return True
 
     def catch_up(self) -> None:
         """Advances `now` by the real time that has passed. Called before the code runs."""
@@ -119,6 +159,7 @@ class Clock:
             self._offset += skipped
             if self._stopped_at is not None:
                 self._stopped_at = timer.due
+        self.skippable_secs = max(self.skippable_secs, timer.skips_to)
         self.now = max(self.now, timer.when)
         self._lead = max(self._lead, self.now - self._hooks.time())
 

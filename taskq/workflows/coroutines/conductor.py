@@ -219,6 +219,7 @@ class Conductor:
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Reads the stored steps, and then awaits the workflow's function inside a turn."""
         await self.exchange()
+        self.ticks.clock.set_back(self.run.clock_lag_secs)
         if not self.turns.is_inside:
             # Yield to the event loop. This coroutine is then resumed inside the first turn.
             await real_sleep_async(0)

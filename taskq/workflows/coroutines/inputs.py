@@ -129,6 +129,8 @@ class Inputs:
             is_early = conductor.position < place.after and conductor.waits_outside()
             if is_early and source.due > clock.elapsed:
                 return False
+            if clock.delay_if_ahead(source):
+                return False
         elif not self._ticks.has_ended(source):
             return False
         conductor.lookout.reset()

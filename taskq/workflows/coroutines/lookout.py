@@ -79,6 +79,9 @@ class Lookout:
         self._interval_secs = min(2 * self._interval_secs, POLL_SECS_MAX)
         conductor = self._conductor
         run = self._run
+        if self.has_waited_long and not conductor.ticks.has_threads:
+            # A rate limiter that other tasks keep using may never admit a clock that is behind.
+            conductor.ticks.clock.end_lag()
         if not run.is_halted:
             is_in_long_wait = self.has_waited_long and not conductor.is_working
             if conductor.has_waits or is_in_long_wait:

@@ -130,6 +130,7 @@ class Ticks:
         handle = _TimerHandle(when, callback, args, self._turns.loop, context)
         kind = "sleep" if is_sleep_callback(callback) else "timer"
         timer = Timer(branch, next(self._order), handle, kind, when=when, length=length)
+        timer.skips_to = self.clock.skippable_secs + length
         handle.on_cancel = partial(self._remove, timer)
         future = None
         if args and asyncio.isfuture(args[0]):  # As with `asyncio.sleep`.
@@ -194,6 +195,11 @@ class Ticks:
         if source in self.pending:
             self._ended[source] = None
             self._notify()
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether the workflow's code has a call in a thread that has not had its tick."""
+        return any(source.kind == "thread" for source in self.pending)
 
     def has_ended(self, source: Source) -> bool:
         """Returns whether the work of a source has ended, so that its tick may fire."""
@@ -284,6 +290,7 @@ class Ticks:
             if isinstance(source, Timer):
                 self.fired_timer_count += 1
                 self.clock.advance_to(source)
+                self._run.turn_log.skippable_secs = self.clock.skippable_secs
             self._turns.add(source.handle)
 
 

@@ -31,7 +31,7 @@ from taskq.messages.steps import (
 from taskq.messages.undos import UNDO_STATES
 from taskq.workflows.runs.stored_interruptions import StoredInterruptions
 from taskq.workflows.runs.stored_signals import StoredSignals
-from taskq.workflows.runs.turn_notes import TickPlace, decode_ticks
+from taskq.workflows.runs.turn_notes import TickPlace, decode_ticks, skippable_secs_of
 from taskq.workflows.runs.undo_log import StoredUndos
 
 # The kinds of step, as plain strings, because a member of an Enum takes longer to look up.
@@ -177,6 +177,8 @@ class History:
         self.turn_notes: set[str] = set()
         # When each asyncio timer fired or thread ended, according to those notes.
         self.ticks: dict[str, TickPlace] = {}
+        # The time that a replay skips by firing those timers at once. 0 for notes of version 0.5.0.
+        self.skippable_secs = 0.0
 
         # The undo log, which lists compensation tasks.
         self.undos = StoredUndos()
@@ -209,6 +211,7 @@ class History:
             if is_turn_note(step.kind, step.name):
                 self.turn_notes.add(step.name)
                 self.ticks.update(decode_ticks(step))
+                self.skippable_secs = max(self.skippable_secs, skippable_secs_of(step))
             elif step.kind not in (SIGNAL, CANCEL):
                 if step.number > first.last:
                     # The result is newer than the first page, so treat the step as unfinished.

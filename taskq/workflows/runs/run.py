@@ -214,6 +214,11 @@ class Run:
         """How many steps the code has reached in this run."""
         return len(self.steps.used)
 
+    @property
+    def clock_lag_secs(self) -> float:
+        """How far behind the real time a coroutine's clock begins; see `coroutines/clock.py`."""
+        return self.history.skippable_secs
+
     def key_of(self, name: str) -> UUID:
         """Returns the idempotency key of the step or child with this name."""
         page = self.reader.page

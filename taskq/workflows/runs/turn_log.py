@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from taskq.levels import FREE_TURN_NOTES
 from taskq.messages.steps import STEP_COUNT_MAX, StepResult
 from taskq.workflows.runs.history import NOTE
-from taskq.workflows.runs.turn_notes import TICKS, Tick, encode_ticks, turn_note_name
+from taskq.workflows.runs.turn_notes import Tick, encode_ticks, ticks_note_name
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -36,6 +36,8 @@ class TurnLog:
     def __init__(self, run: Run) -> None:
         self._run = run
         self.ticks: list[Tick] = []
+        # The time that a replay skips up to the latest tick.
+        self.skippable_secs = 0.0
         # The names of the marks. A mark is a note without a value.
         self.marks: list[str] = []
         # The names of the notes that this run has stored.
@@ -56,7 +58,7 @@ class TurnLog:
             # The serial must differ from those of earlier runs. `history.last` is the number of the
             # latest stored event. It grows with each note, so no earlier serial exceeds it.
             self._last_serial = max(self._last_serial, self._run.history.last) + 1
-            self._store_note(turn_note_name(TICKS, str(self._last_serial)), value)
+            self._store_note(ticks_note_name(self._last_serial, self.skippable_secs), value)
         self.marks.clear()
         self.ticks.clear()
 

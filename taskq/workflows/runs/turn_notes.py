@@ -8,6 +8,8 @@ ticks. The other notes have no value, and are explained in `coroutines/detours.p
 from __future__ import annotations
 
 import json
+import math
+import re
 import zlib
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -17,7 +19,11 @@ from taskq.messages.steps import SEPARATOR, TURN_NOTE_PREFIX, Step
 # The number of timers and thread calls after which `encode_ticks` starts another note.
 _NAME_COUNT_MAX = 1_000
 # A note is normally named after its step. Notes that list ticks have no step, and use this name.
-TICKS = "(ticks)"
+_TICKS = "(ticks)"
+# Matches the end of a name from `ticks_note_name`.
+_SKIPPABLE_MS = re.compile(r" skips (\d+) ms\)$")
+# The most skippable time that a note records. A timer's own length may be infinite.
+_SKIPPABLE_SECS_MAX = 365 * 86_400
 
 
 class Tick(NamedTuple):
@@ -49,6 +55,22 @@ class TickPlace(NamedTuple):
 def turn_note_name(step: str, subject: str) -> str:
     """Returns the name of a note about `step`, in the form `STEP/(turn SUBJECT)`."""
     return f"{step}{SEPARATOR}{TURN_NOTE_PREFIX}{subject})"
+
+
+def ticks_note_name(serial: int, skippable_secs: float) -> str:
+    """Returns the name of a note that lists ticks, such as `(ticks)/(turn 18 skips 4000 ms)`.
+
+    `skippable_secs` is the time that a replay skips up to the last of these ticks. It is in the
+    name because workers of version 0.5.0 ignore the name, but could not read a longer value.
+    """
+    skippable_ms = math.ceil(min(skippable_secs, _SKIPPABLE_SECS_MAX) * 1000)
+    return turn_note_name(_TICKS, f"{serial} skips {skippable_ms} ms")
+
+
+def skippable_secs_of(note: Step) -> float:
+    """Returns the time that `ticks_note_name` has put into a note's name, or else 0."""
+    match = _SKIPPABLE_MS.search(note.name)
+    return int(match[1]) / 1000 if match else 0.0
 
 
 def encode_ticks(ticks: Sequence[Tick]) -> Iterator[bytes]:
