@@ -26,6 +26,7 @@ from taskq.workflows.coroutines.awaiting import (
     frames_of,
     handled_by,
     is_awaited,
+    is_gathered,
     is_in_group,
     kept_results,
 )
@@ -174,6 +175,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
             if not has_ended:
                 return None if branch is self else branch
         return None
+
+    def gathered_member(self) -> Branch | None:
+        """Returns this branch or its nearest ancestor that a `gather` or a task group awaits."""
+        return next((branch for branch in self.lineage() if is_gathered(branch.task)), None)
 
     def has_unread_error(self) -> bool:
         """Returns whether the task has ended with an exception that nobody has retrieved."""

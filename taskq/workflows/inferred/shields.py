@@ -54,10 +54,16 @@ class Caller:
     creator: Caller | None = None
     # How many errors of steps this caller may have seen; see `Redrive.known_error_count`.
     error_count = 0
+    # Whether the caller is an asyncio task that has ended with an exception.
+    has_failed = False
 
     @property
     def surviving_ancestor(self) -> Caller | None:
         """The nearest ancestor that is still running, if this caller has ended. Otherwise None."""
+        return None
+
+    def gathered_member(self) -> Caller | None:
+        """Returns this caller or its nearest ancestor that a `gather` or a task group awaits."""
         return None
 
     def has_unread_error(self) -> bool:

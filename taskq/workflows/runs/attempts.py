@@ -389,9 +389,7 @@ class Attempts:
         result = result._replace(duration_ms=self._duration_ms)
         run.exchange.step_results[self.name] = result
         run.exchange.store(result)
-        if error is not None and run.redrive.repeats_failures:
-            # The workflow has failed meanwhile, and a redrive must repeat this step too.
-            run.exchange.pending.add_drop(self.name)
+        run.redrive.step_ended(result)
         run.exchange.wants_flush = True
 
     def stored(self) -> Step:

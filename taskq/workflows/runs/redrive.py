@@ -1,4 +1,4 @@
-"""Prepares the redrive of a workflow that has failed with the stored error of a step or child.
+"""Prepares the redrive of a workflow whose function has raised an exception.
 
 To *redrive* a permanently failed task is to run it again. The failed steps are normally dropped, so
 that the redrive repeats them. That is unsafe if the workflow has *acted on* an error, which means
@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from taskq import levels
 from taskq.messages.steps import IF_FAILED_SUFFIX, StepResult, dead_end_name
-from taskq.workflows.runs.history import CHILD, NOTE, OK
+from taskq.workflows.runs.history import CHILD, LAST, NOTE, OK, STEP, as_in_code
 
 if TYPE_CHECKING:
     from taskq.workflows.inferred.shields import Caller
@@ -29,6 +29,16 @@ if TYPE_CHECKING:
 _RACED = -1
 
 
+class _Receipt(NamedTuple):
+    """The circumstances in which the code has received an error."""
+
+    receiver: Caller
+    # The member of an `asyncio.gather` or of a task group within which that happened, if any.
+    member: Caller | None
+    # How many steps the run had reached.
+    step_count: int
+
+
 class Redrive:
     """Tracks which failures the code of one run has acted on."""
 
@@ -37,8 +47,8 @@ class Redrive:
         # Maps the name of each failed step to the index of its error: 0 for the first error that
         # the code has received, 1 for the second, and so on.
         self._errors: dict[str, int] = {}
-        # The caller that has received each of those errors, by index.
-        self._receivers: list[Caller] = []
+        # The receipt of each of those errors, by index.
+        self._receipts: list[_Receipt] = []
         # The code has acted on the errors below this index, except for those in `_unread`.
         self._acted_on_count = 0
         # The indices of errors that have ended an asyncio task whose exception nobody has retrieved
@@ -53,7 +63,17 @@ class Redrive:
         # The children that the code has awaited.
         self._awaited: set[str] = set()
         # Whether a redrive after this run repeats its failed steps.
-        self.repeats_failures = False
+        self._repeats_failures = False
+        # The steps that have failed permanently in this run.
+        self._failed_steps: list[str] = []
+
+    def step_ended(self, result: StepResult) -> None:
+        """Records that the result of a step is stored. The code may never receive it."""
+        if not result.error_type or result.value is not None:
+            return
+        self._failed_steps.append(result.name)
+        if self._repeats_failures:  # The workflow has failed while the step was running.
+            self._run.exchange.pending.add_drop(result.name)
 
     def error_raised(self, name: str) -> None:
         """Records that the caller receives the error of the step `name`.
@@ -63,7 +83,8 @@ class Redrive:
         receiver = self._run.cancel.caller()
         if name not in self._errors:
             self._errors[name] = len(self._errors)
-            self._receivers.append(receiver)
+            receipt = _Receipt(receiver, receiver.gathered_member(), self._run.step_count)
+            self._receipts.append(receipt)
         self._unread.discard(self._errors[name])
         caller: Caller | None = receiver
         while caller is not None:
@@ -98,7 +119,9 @@ class Redrive:
         known_count = max(self._acted_on_count, self.known_error_count())
         # Check the errors that were unread so far, and the errors that are newly known.
         indices = [*self._unread, *range(self._acted_on_count, known_count)]
-        self._unread = {index for index in indices if self._receivers[index].has_unread_error()}
+        self._unread = {
+            index for index in indices if self._receipts[index].receiver.has_unread_error()
+        }
         self._acted_on_count = known_count
 
     @contextmanager
@@ -140,17 +163,54 @@ class Redrive:
             run.exchange.pending.add_drop(name)
         if run.lacks(levels.SAFE_REDRIVES) or run.is_direct:
             return  # The cluster is too old, or the workflow was called without a cluster.
-        if repeatable:
-            self.repeats_failures = True
-            for name in self._siblings_of(set(repeatable)):
+        self._repeats_failures = True
+        fatal = set(repeatable)
+        # If an earlier run got further, it may have acted on errors that this run has not acted on.
+        is_at_end = not run.steps.is_replaying
+        if is_at_end:
+            for name in self._other_failed_steps(fatal):
+                run.exchange.pending.add_drop(name)
+        if is_at_end or repeatable:
+            for name in self._siblings_of(fatal):
                 # With this suffix, the cluster drops the child's step only if the child fails.
                 run.exchange.pending.add_drop(name + IF_FAILED_SUFFIX)
-        elif failed:
+        if failed and not repeatable:
             if not run.undos.log.is_in_doubt and run.undos.log.pending:
                 return  # Compensation tasks (undos) are pending, and are able to run.
             # A plain redrive would fail again, so store the name of the step to redrive from.
             note = StepResult(dead_end_name(run.context.token), NOTE, failed[0].encode())
             run.exchange.store(note)
+
+    def _other_failed_steps(self, fatal: set[str]) -> list[str]:
+        """Returns the failed steps, apart from `fatal`, on whose errors no code can have acted."""
+        run = self._run
+        numbers = {name: run.exchange.numbers.get(name, LAST) for name in self._failed_steps}
+        for step in run.history.steps.values():
+            # A failed step with a value has done its work. Its result only lacks the right type.
+            if step.kind == STEP and step.outcome != OK and step.value is None and as_in_code(step):
+                numbers[step.name] = step.number
+        return [
+            name
+            for name, number in numbers.items()
+            if name in run.steps.used and name not in fatal and self._is_unheeded(name, number)
+        ]
+
+    def _is_unheeded(self, name: str, number: int) -> bool:
+        """Returns whether no step can depend on the error of a step. `number` is that of the error.
+
+        This is stricter than `is_acted_on`, which is about the error that ends the workflow. Code
+        can learn of an error without reading it, for example from `asyncio.wait` or an event.
+        """
+        run = self._run
+        if name not in self._errors:
+            return number > run.steps.position  # The function has ended before the error's turn.
+        index = self._errors[name]
+        _, member, step_count = self._receipts[index]
+        if step_count == run.step_count:
+            return True
+        # Further steps have followed. They are independent only if the error has ended a member of
+        # a `gather`, and the code that awaits the `gather` has not continued.
+        return member is not None and member.has_failed and index >= self._acted_on_count
 
     def _siblings_of(self, fatal: set[str]) -> list[str]:
         """Returns the other children that a redrive should also repeat if they fail.
@@ -163,13 +223,14 @@ class Redrive:
         run = self._run
         children = [step for step in run.history.steps.values() if step.kind == CHILD]
         fatal_tasks = {child.child_name for child in children if child.name in fatal}
+        awaited = self._awaited | run.final_errors.raised_steps()
         siblings = []
         for child in children:
             if child.outcome == OK or child.name in fatal or child.name not in run.steps.used:
                 continue
             count_after_wait = self._step_count_after_wait.get(child.name, run.step_count)
             is_acted_on = count_after_wait < run.step_count
-            is_needed = child.name in self._awaited or child.child_name in fatal_tasks
+            is_needed = child.name in awaited or child.child_name in fatal_tasks
             if is_needed and not is_acted_on:
                 siblings.append(child.name)
         return siblings

@@ -12,6 +12,7 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
+from tests.integration.workflows.scene import Scene
 
 Work = Callable[[], int]
 
@@ -33,6 +34,11 @@ def app(broker: Broker) -> Iterator[taskq.App]:
 @pytest.fixture(params=[False, True], ids=["once", "replayed"])
 def work(request: pytest.FixtureRequest, broker: Broker, app: taskq.App) -> Work:
     return partial(broker.run, app, replay=request.param)
+
+
+@pytest.fixture
+def scene(app: taskq.App, broker: Broker) -> Scene:
+    return Scene(app, broker)
 
 
 def error_of(handle: taskq.Handle) -> str:
