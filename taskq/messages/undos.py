@@ -76,13 +76,14 @@ class UndoEntry(NamedTuple):
     # For a new undo, the serialized task. Only workers may read it, as its arguments may be secret.
     task: bytes = b""
     # The latest step at which a redrive may begin. Empty means the same as `redrive_from`.
+    # For a new undo in a `shield()` block, the block's first step, which only workers read.
     redrive_limit: str = ""
 
     def encode(self) -> bytes:
         """Encodes the entry as the value of a step."""
         # Normalizing whitespace removes tabs and newlines from the names.
         names = "\t".join([" ".join(name.split()) for name in self.pending])
-        steps = "\t".join(filter(None, [self.redrive_from, self.redrive_limit]))
+        steps = f"{self.redrive_from}\t{self.redrive_limit}".removesuffix("\t")
         return b"\n".join([names.encode(), steps.encode(), self.event, self.task])
 
 

@@ -134,6 +134,7 @@ def submit_children(run: Run, children: Sequence[Child]) -> None:
     with sending(tasks, run.context.name, of_children=True) as sent:
         for child, task in zip(children, sent.commands, strict=True):
             run.exchange.pending.add_child(Child(child.name, task))
+            run.undos.shields.work_stored(child.name)
     run.exchange.has_urgent = True
 
 
@@ -394,6 +395,7 @@ class _Gathering:
         # Workers of version 0.3.0 compare the checksum.
         summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
         pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+        run.undos.shields.work_stored(name)
         # The digests are stored in an extra step, which counts towards the workflow's step limit.
         order_matters = len(set(digests)) > 1
         if order_matters and len(run.steps.used) < STEP_COUNT_MAX:

@@ -27,7 +27,7 @@ from taskq.functions.rules import NoRetry
 from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Step, StepOutcome
-from taskq.messages.undos import entry_name
+from taskq.messages.undos import decode_entry, entry_name
 from taskq.text.wait_notes import child_note
 from taskq.workflows.children import submit_children, with_key
 from taskq.workflows.runs.endings import stored_ending
@@ -157,7 +157,7 @@ def _record_finish(run: Run) -> None:
     if candidates:
         # Removing `TIMEOUT` turns the name of a wait's timer into the name of the wait.
         first = candidates[0].name.removesuffix(TIMEOUT)
-        latest = _first_after_oldest_undo(run, candidates)
+        latest = _first_undone_step(run, candidates)
         if latest is not candidates[0]:
             limit = latest.name.removesuffix(TIMEOUT)
     entry = log.add(Event(Happened.FINISHED), redrive_from=first, redrive_limit=limit)
@@ -174,18 +174,22 @@ def _steps_since_commit(run: Run) -> list[Step]:
     return [step for step in run.steps.unreached() if began < step.made < ending.made]
 
 
-def _first_after_oldest_undo(run: Run, candidates: Sequence[Step]) -> Step:
+def _first_undone_step(run: Run, candidates: Sequence[Step]) -> Step:
     """Returns the latest step from which the workflow may be redriven.
 
-    That is the first step after the declaration of the oldest undo without `always`. If there is no
-    such step, it is the last candidate. The undo may also have reversed earlier steps, so the
-    operator is free to choose an earlier step.
+    That is the first step that follows an undo without `always`, or shares its `shield()` block. If
+    there is no such step, it is the last candidate. An undo may also have reversed earlier steps,
+    so the operator is free to choose an earlier step.
     """
-    ordinary = run.undos.log.ordinary
-    if not ordinary:
+    steps = run.history.steps
+    entries = [steps[entry_name(undo.serial)] for undo in run.undos.log.ordinary]
+    if not entries:
         return candidates[-1]
-    declared = run.history.steps[entry_name(ordinary[0].serial)].made
-    return next((step for step in candidates if step.made > declared), candidates[-1])
+    # The entry of an undo in a `shield()` block names the first step of that block.
+    covered_names = [decode_entry(entry.value).redrive_limit for entry in entries]
+    covered = [steps[name] for name in covered_names if name in steps]
+    undone_from = min(step.made for step in (entries[0], *covered))
+    return next((step for step in candidates if step.made >= undone_from), candidates[-1])
 
 
 def _end(run: Run) -> Any:

@@ -383,9 +383,10 @@ def shield() -> AbstractContextManager[None]:
             taskq.step("credit", credit, target, amount)
 
     The cancellation is raised only after the block has ended. Children that are submitted in the
-    block are not cancelled. This also works in coroutines.
+    block are not cancelled. An `undo` in the block counts as reversing the block's earlier steps.
+    This also works in coroutines.
     """
-    return workflow_run("shield").cancel.shielded()
+    return workflow_run("shield").undos.shield()
 
 
 def restart(*args: object, **kwargs: object) -> NoReturn:

@@ -390,6 +390,7 @@ class Attempts:
         run.exchange.step_results[self.name] = result
         run.exchange.store(result)
         run.redrive.step_ended(result)
+        run.undos.shields.work_stored(self.name)
         run.exchange.wants_flush = True
 
     def stored(self) -> Step:

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -39,6 +39,7 @@ from taskq.workflows.runs.errors import (
     explicit_causes,
 )
 from taskq.workflows.runs.history import note_of
+from taskq.workflows.runs.shield_blocks import ShieldBlocks
 from taskq.workflows.runs.undo_log import Event, Happened, UndoLog
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class Undos:
         self.named_tasks: set[str] = set()
         # How often the code has declared each undo, by the digest of its task and arguments.
         self._call_counts: Counter[str] = Counter()
+        self.shields = ShieldBlocks(run.history)
         # The current `taskq.commit()`, from that call until the end of its `with` block.
         self.commit: Commit | None = None
         # How the function has ended in this run, if undos are to follow.
@@ -89,9 +91,15 @@ class Undos:
         """Whether an undo of this workflow or of an ancestor may yet run."""
         return self.may_become_due or (self.precedes_other_undos and not self._run.has_succeeded)
 
-    def record(self, event: Event, task: bytes = b"") -> None:
+    @contextmanager
+    def shield(self) -> Iterator[None]:
+        """Implements `taskq.shield()`."""
+        with self._run.cancel.shielded(), self.shields.block():
+            yield
+
+    def record(self, event: Event, task: bytes = b"", redrive_limit: str = "") -> None:
         """Adds an entry to the log, which is stored before any further step has an effect."""
-        self._run.exchange.store(self.log.add(event, task=task))
+        self._run.exchange.store(self.log.add(event, task=task, redrive_limit=redrive_limit))
 
     def declare(self, name: str, call: str, pack: Callable[[str], bytes], *, always: bool) -> None:
         """Adds an undo to the log, unless an earlier run has already declared it.
@@ -109,7 +117,7 @@ class Undos:
             self._warn_if_replaced(name)
             # First store the timeouts that led the code here, so that replays take the same path.
             self._run.steps.store_interruptions()
-            self.record(Event(Happened.DECLARED, name, key, always), pack(key))
+            self.record(Event(Happened.DECLARED, name, key, always), pack(key), self.shields.first_step())
         self.declared.add(self.log.by_key[key].serial)
         self.named_tasks.add(name)
 
@@ -129,7 +137,9 @@ class Undos:
             warn_once(_log, text)
 
     def before_step(self, name: str, *, has_effects: bool) -> None:
-        """Reports a step, child or wait to the current commit. May raise CancelRequested."""
+        """Reports a step, child or wait to the enclosing blocks. May raise CancelRequested."""
+        if has_effects:
+            self.shields.work_reached(name)
         if self.commit is not None:
             self.commit.before_step(name, has_effects=has_effects)
 
