@@ -31,7 +31,7 @@ from taskq.client.runtime.current_run import current_workflow
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submission import Result, TaskSpec, maker_of, set_call, set_maker
+from taskq.client.submission import Result, SpecCall, TaskSpec, maker_of, set_call, set_maker
 from taskq.client.submitting.habits import TASK_HABITS, advises
 from taskq.client.submitting.keywords import takes
 from taskq.functions.encryption import FIXED_NONCE, seal_spec
@@ -159,7 +159,8 @@ class Submission(Generic[P, Result]):
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         if current_workflow.get(None) is not None:
             # A workflow uses the arguments to tell apart children that have the same name.
-            set_call(spec, self._arguments.normalized(args, kwargs))
+            normalized = self._arguments.normalized(args, kwargs)
+            set_call(spec, SpecCall(*normalized, self._arguments.parameters))
         return spec
 
     def s(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:

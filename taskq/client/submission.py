@@ -7,10 +7,10 @@ a unique key, are sent as a dictionary of strings called the task's terms. A tas
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Iterable
 from dataclasses import dataclass, field, fields
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, NamedTuple
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range
 from taskq.client.identifier import new_task_id
@@ -151,12 +151,21 @@ def set_maker(spec: TaskSpec[Any], task: object) -> None:
     spec._maker = task  # type: ignore[attr-defined]
 
 
-def call_of(spec: TaskSpec[Any]) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
-    """Returns the positional and keyword arguments of a spec that a workflow has made."""
+class SpecCall(NamedTuple):
+    """The arguments from which a spec was created. As many as possible are positional."""
+
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    # The names of the function's parameters, in order. Empty if they are not known.
+    parameters: Iterable[str]
+
+
+def call_of(spec: TaskSpec[Any]) -> SpecCall | None:
+    """Returns the arguments of a spec that a workflow has made."""
     return getattr(spec, "_call_arguments", None)
 
 
-def set_call(spec: TaskSpec[Any], call: tuple[Sequence[Any], Mapping[str, Any]]) -> None:
+def set_call(spec: TaskSpec[Any], call: SpecCall) -> None:
     """Records the arguments from which a spec was created."""
     spec._call_arguments = call  # type: ignore[attr-defined]
 

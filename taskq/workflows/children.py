@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
 from hashlib import blake2b
@@ -51,7 +51,7 @@ from taskq.text.step_text import child_origin
 from taskq.warning import warn_once
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
-from taskq.workflows.runs.digests import describe_call
+from taskq.workflows.runs.digests import describe_call, describe_shorter_calls
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.runs.results import result_value
@@ -426,7 +426,20 @@ def identify_call(run: Run, spec: TaskSpec[Any]) -> str:
     Fields with generated defaults are ignored, and so are fields that a deploy has added.
     """
     call = call_of(spec)
-    arguments = _repeatable_payload(run, spec) if call is None else describe_call(None, *call)
+    if call is None:
+        return _call_text(run, spec, _repeatable_payload(run, spec))
+    return _call_text(run, spec, describe_call(None, call.args, call.kwargs))
+
+
+def identify_shorter_calls(run: Run, spec: TaskSpec[Any]) -> Iterator[str]:
+    """Yields what `identify_call` may have returned before a deploy added arguments to the call."""
+    call = call_of(spec)
+    if call is not None:
+        for arguments in describe_shorter_calls(*call):
+            yield _call_text(run, spec, arguments)
+
+
+def _call_text(run: Run, spec: TaskSpec[Any], arguments: bytes) -> str:
     return f"{_function_of(spec.name)} {run.codec.digest(arguments):x}"
 
 

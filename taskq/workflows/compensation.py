@@ -20,7 +20,7 @@ from taskq.limits import HEADER_COUNT_MAX, KIB
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SHIELDED_HEADER, WRAPPING_SIZE_MAX
 from taskq.messages.undos import UNDO_HEADER
-from taskq.workflows.children import identify_call
+from taskq.workflows.children import identify_call, identify_shorter_calls
 from taskq.workflows.coroutines.conductor import conductor_for
 from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending
@@ -34,6 +34,7 @@ from taskq.workflows.runs.size_limits import (
     too_large,
 )
 from taskq.workflows.runs.undo_log import Happened
+from taskq.workflows.runs.undo_matching import Declaration
 from taskq.workflows.runs.undos import Commit
 
 # Besides the payload, an entry of the undo log may hold `WRAPPING_SIZE_MAX` bytes. Of these, 16 KiB
@@ -61,8 +62,15 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
     run = _run_with_undos("undo")
     _check_spec(run, spec)
     try:
-        call = identify_call(run, spec)
-        run.undos.declare(spec.name, call, partial(_pack, run, spec), always=bool(always))
+        declaration = Declaration(
+            spec.name,
+            identify_call(run, spec),
+            shorter_calls=partial(identify_shorter_calls, run, spec),
+            pack=partial(_pack, run, spec),
+            always=bool(always),
+            covered_step=run.undos.shields.first_step(),
+        )
+        run.undos.declare(declaration)
     except (TypeError, ValueError, InvalidRequest) as error:
         raise run.final(error) from error.__cause__
 

@@ -9,12 +9,13 @@ becomes "?". To keep replays fast, only part of a large value is described.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from itertools import chain, combinations, islice
 from pathlib import PurePath
 from types import FunctionType, MethodType
 from typing import Any
@@ -31,6 +32,8 @@ _ITEM_COUNT_MAX = 10
 _MEMBER_COUNT_MAX = 50
 # How many characters are kept at each end of a long text.
 _TEXT_END_SIZE = 500
+# How many selections of a call's keywords are tried. This covers all selections of eight keywords.
+_SELECTION_COUNT_MAX = 256
 _DESCRIBED_BY_REPR = frozenset({type(None), bool, float})
 _SCALARS = _DESCRIBED_BY_REPR | {int, str}
 # A class counts as mutable if it is unhashable, or is hashed by identity.
@@ -50,6 +53,26 @@ def describe_call(function: object, args: Sequence[object], kwargs: Mapping[str,
     if kwargs:
         parts += [f"{name}={_describe_argument(kwargs[name])}" for name in sorted(kwargs)]
     return ",".join(parts).encode("utf-8", "replace")
+
+
+def describe_shorter_calls(
+    args: Sequence[object], kwargs: Mapping[str, object], parameters: Iterable[str]
+) -> Iterator[bytes]:
+    """Yields the descriptions of the calls that have only some of these arguments.
+
+    In all calls, as many arguments as possible are positional. `parameters` has their names.
+    """
+    positional = [_describe_argument(value) for value in args]
+    named = list(zip(parameters, positional, strict=False))
+    keywords = [(name, _describe_argument(value)) for name, value in kwargs.items()]
+    for count in range(len(positional) + 1):
+        # A call that omits a positional argument passes any later arguments as keywords.
+        optional = [f"{name}={text}" for name, text in sorted([*named[count + 1 :], *keywords])]
+        size_max = min(len(optional), len(args) + len(kwargs) - count - 1)
+        sizes = range(size_max, -1, -1)
+        selections = chain.from_iterable(combinations(optional, size) for size in sizes)
+        for selection in islice(selections, _SELECTION_COUNT_MAX):
+            yield ",".join([*positional[:count], *selection]).encode("utf-8", "replace")
 
 
 class StepCalls:

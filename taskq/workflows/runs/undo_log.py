@@ -93,6 +93,8 @@ class UndoLog:
         self._pending_names: Counter[str] = Counter()
         # The serials of the commits whose outcome is not known, by the names of their first steps.
         self.open_commits: dict[str, int] = {}
+        # The first step of every commit that has begun, by the commit's serial.
+        self.commit_steps: dict[int, str] = {}
         # The serial of the last commit that has dropped every earlier undo without `always`, or 0.
         self.last_commit = 0
         # How the function has ended; empty until then.
@@ -116,6 +118,7 @@ class UndoLog:
         other.pending = self.pending.copy()
         other._pending_names = self._pending_names.copy()
         other.open_commits = self.open_commits.copy()
+        other.commit_steps = self.commit_steps.copy()
         return other
 
     @property
@@ -165,6 +168,7 @@ class UndoLog:
             self._pending_names[undo.name] += 1
         elif event.happened == Happened.COMMIT_BEGAN:
             self.open_commits[event.subject] = self.length
+            self.commit_steps[self.length] = event.subject
         elif event.happened == Happened.COMMIT_FAILED:
             del self.open_commits[event.subject]
         elif event.happened == Happened.COMMITTED:

@@ -15,8 +15,7 @@ suspends or cancels the task, and `Restart` starts the workflow afresh.
 from __future__ import annotations
 
 import logging
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -41,6 +40,7 @@ from taskq.workflows.runs.errors import (
 from taskq.workflows.runs.history import note_of
 from taskq.workflows.runs.shield_blocks import ShieldBlocks
 from taskq.workflows.runs.undo_log import Event, Happened, UndoLog
+from taskq.workflows.runs.undo_matching import Declaration, UndoMatcher
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -59,8 +59,7 @@ class Undos:
         self.declared: set[int] = set()
         # The task names of all undos that this run's code has declared.
         self.named_tasks: set[str] = set()
-        # How often the code has declared each undo, by the digest of its task and arguments.
-        self._call_counts: Counter[str] = Counter()
+        self._matcher = UndoMatcher(run)
         self.shields = ShieldBlocks(run.history)
         # The current `taskq.commit()`, from that call until the end of its `with` block.
         self.commit: Commit | None = None
@@ -101,25 +100,26 @@ class Undos:
         """Adds an entry to the log, which is stored before any further step has an effect."""
         self._run.exchange.store(self.log.add(event, task=task, redrive_limit=redrive_limit))
 
-    def declare(self, name: str, call: str, pack: Callable[[str], bytes], *, always: bool) -> None:
-        """Adds an undo to the log, unless an earlier run has already declared it.
+    def declare(self, declaration: Declaration) -> None:
+        """Adds an undo to the log, unless an earlier run has already declared it."""
+        key = self._matcher.next_key(declaration)
+        extension = self._matcher.take_extension(key)
+        self._match_or_add(key, declaration)
+        if extension is not None and self.log.by_key[key].serial in self.log.pending:
+            # The code has both the stored call and a longer one, so the longer one is another undo.
+            self._match_or_add(*extension)
 
-        - `name`: the name of the undo's task.
-        - `call`: a digest of the task and its arguments.
-        - `pack`: takes the undo's key, and returns the serialized task.
-        - `always`: whether the undo also runs after a success.
-        """
-        if always:
-            call += " always"
-        self._call_counts[call] += 1
-        key = f"{call} {self._call_counts[call]}"
-        if key not in self.log.by_key:
-            self._warn_if_replaced(name)
+    def _match_or_add(self, key: str, declaration: Declaration) -> None:
+        undo = self._matcher.match(key, declaration)
+        if undo is None:
+            self._warn_if_replaced(declaration.name)
             # First store the timeouts that led the code here, so that replays take the same path.
             self._run.steps.store_interruptions()
-            self.record(Event(Happened.DECLARED, name, key, always), pack(key), self.shields.first_step())
-        self.declared.add(self.log.by_key[key].serial)
-        self.named_tasks.add(name)
+            event = Event(Happened.DECLARED, declaration.name, key, declaration.always)
+            self.record(event, declaration.pack(key), declaration.covered_step)
+            undo = self.log.by_key[key]
+        self.declared.add(undo.serial)
+        self.named_tasks.add(declaration.name)
 
     def _warn_if_replaced(self, name: str) -> None:
         """Warns if a replay declares a stored undo's task with different arguments.
