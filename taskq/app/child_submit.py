@@ -103,7 +103,8 @@ def _reserve_step_name(
         # differ in each run, so use an empty description.
         return run.names.take(name, b"")
     args, kwargs = submission._arguments.normalized(args, kwargs)
-    return run.names.take(name, describe_call(None, args, kwargs))
+    call_description = describe_call(None, args, kwargs)
+    return run.names.take(name, call_description, check_arguments=submission._check_arguments)
 
 
 class _ChildSubmit:

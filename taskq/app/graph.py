@@ -168,8 +168,9 @@ class Graph(Generic[Result]):
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Graph[Result]:
         # The options take effect when the graph is submitted. Apply them to a dummy now, to reject
-        # unknown names early. `step` is valid, but only `Submission.options` knows how to apply it.
-        checked = {name: value for name, value in options.items() if name != "step"}
+        # unknown names early. Only `Submission.options` knows how to apply the options of a child.
+        of_child = ("step", "check_arguments")
+        checked = {name: value for name, value in options.items() if name not in of_child}
         GivenOptions({"queue": ""}).changed(checked, GRAPH_NAME)
         return self._copy_with(_options=(*self._options, options))
 

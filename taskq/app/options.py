@@ -74,6 +74,11 @@ class CallOptions(AppOptions, SubmitOptions):
         " name.",
         default=None,
     )
+    check_arguments: bool = option(
+        "In a workflow, False gives the nth submit under a repeated name the nth child, whatever"
+        " its arguments. It has no effect on a spec.",
+        default=True,
+    )
 
 
 @keywords

@@ -68,6 +68,7 @@ class Submission(Generic[P, Result]):
         arguments: Arguments,
         settings: GivenOptions,
         step: str | None = None,
+        check_arguments: bool = True,
     ) -> None:
         self._app = app
         self._name = name
@@ -75,6 +76,8 @@ class Submission(Generic[P, Result]):
         self._settings = settings
         # Inside a workflow, the name of the step that records the submit. None selects the default.
         self._step = step
+        # Inside a workflow, whether a replay must pass the same arguments if that name repeats.
+        self._check_arguments = check_arguments
 
     def __repr__(self) -> str:
         return f"<Submission of {self._name}>"
@@ -87,12 +90,20 @@ class Submission(Generic[P, Result]):
             step = self._step
         elif not (step is None or isinstance(step, str)):
             raise TypeError(f"{self._name}: step: must be a string, not {type(step).__name__}")
-        # If only `step` was passed, `options` is now empty. Skipping the validation saves time in
-        # workflows, which repeat such calls whenever they resume.
+        check_arguments = options.pop("check_arguments", UNCHANGED)
+        if check_arguments is UNCHANGED:
+            check_arguments = self._check_arguments
+        elif check_arguments is None:
+            check_arguments = True
+        elif not isinstance(check_arguments, bool):
+            problem = f"must be True or False, not {type(check_arguments).__name__}"
+            raise TypeError(f"{self._name}: check_arguments: {problem}")
+        # If only these two were passed, `options` is now empty. Skipping the validation saves time
+        # in workflows, which repeat such calls whenever they resume.
         if options:
             settings = settings.changed(options, self._name)
             settings.check(self._name, self._arguments)
-        return Submission(self._app, self._name, self._arguments, settings, step)
+        return Submission(self._app, self._name, self._arguments, settings, step, check_arguments)
 
     @overload
     def submit(

@@ -68,6 +68,7 @@ class Runner:
         self._deferred_waits: list[tuple[ClaimedTask, Wait]] = []
         self._output = OutputSender(loop_thread().loop, self._client.core.send, self._running.get)
         self._host = Host(self._send, now=now, outlet=self._output)
+        self._host.has_other_workers = False
         self._workload = Workload(app, repr(app))
         with sparing_open_connections():
             self._workload.start(self._shared.loop)

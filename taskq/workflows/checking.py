@@ -146,8 +146,8 @@ class _CheckedNames(StepNames):
         super().__init__(run)
         self.taken: set[str] = set()
 
-    def take(self, name: str, arguments: bytes | None = None) -> str:
-        numbered = super().take(name, arguments)
+    def take(self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True) -> str:
+        numbered = super().take(name, arguments, check_arguments=check_arguments)
         if not self._run.is_halted:
             self.taken.add(numbered)
         return numbered

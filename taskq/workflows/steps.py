@@ -132,7 +132,8 @@ def _step(
 ) -> Any:
     """Returns the stored result of a step. If there is none, runs the step first."""
     run = blocking_run("step")
-    name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
+    call_description = run.names.calls.describe(function, args, kwargs)
+    name = run.names.take(name, call_description, check_arguments=options.check_arguments)
     if options.is_send:
         # A failed send of a signal may be repeated under another step name.
         name = skip_failed_send(run, name)
@@ -176,8 +177,9 @@ def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **k
     Returns a copy of the function's result. Raises StepFailed if no retry is left, TypeError if the
     result cannot be stored, and CancelRequested if the workflow is cancelled.
 
-    `step.options(max_retries=, backoff=, backoff_max=, timeout=, retry_on=, give_up_on=)` returns
-    the same function for steps with [options of their own](reference/workflows.md#failures).
+    `step.options(max_retries=, backoff=, backoff_max=, timeout=, retry_on=, give_up_on=,
+    check_arguments=)` returns the same function for steps with
+    [options of their own](reference/workflows.md#failures).
     """
     return _step(name, function, args, kwargs, returns, OF_WORKFLOW)
 
@@ -196,7 +198,8 @@ async def step_on_own_loop(
     This is like `_step`, but awaits the call. Requests to the cluster block the event loop.
     """
     run = blocking_run("step")
-    name = run.names.take(name, run.names.calls.describe(function, (), {}))
+    call_description = run.names.calls.describe(function, (), {})
+    name = run.names.take(name, call_description, check_arguments=options.check_arguments)
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, UNSET)
     is_shielded = run.cancel.shields_step(name)

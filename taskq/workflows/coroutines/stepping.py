@@ -65,7 +65,7 @@ async def step_in_branch(
     run = conductor.run
     # Calls that share a step name are told apart by their arguments.
     call_description = run.names.calls.describe(function, args, kwargs)
-    name = run.names.take(name, call_description)
+    name = run.names.take(name, call_description, check_arguments=options.check_arguments)
     if run.is_halted:
         await conductor.stop_if_halted()
     if options.is_send:

@@ -65,6 +65,10 @@ class StepKeywords:
     )
     retry_on: Errors | None = option("Only these exceptions are retried.", default=None)
     give_up_on: Errors | None = option("These exceptions are never retried.", default=None)
+    check_arguments: bool = option(
+        "If false, the nth call of a repeated name gets the nth result, whatever its arguments.",
+        default=True,
+    )
 
 
 def _check_count(value: object, name: str) -> int:
@@ -76,6 +80,13 @@ def _check_count(value: object, name: str) -> int:
     return value
 
 
+def _check_flag(value: object, name: str) -> bool:
+    """Returns the value of the option `name` if it is a boolean. Raises TypeError otherwise."""
+    if not isinstance(value, bool):
+        raise TypeError(f"{name}: must be True or False, not {type(value).__name__}")
+    return value
+
+
 _CONVERSIONS: dict[str, Callable[[Any, str], Any]] = {
     "max_retries": _check_count,
     "backoff": OPTIONS["backoff"].convert,
@@ -83,6 +94,7 @@ _CONVERSIONS: dict[str, Callable[[Any, str], Any]] = {
     "timeout": duration_ms,
     "retry_on": lambda value, name: exceptions(name, value),
     "give_up_on": lambda value, name: exceptions(name, value),
+    "check_arguments": _check_flag,
 }
 
 
@@ -95,6 +107,7 @@ class StepOptions(NamedTuple):
     timeout: int | None = None
     retry_on: Exceptions | None = None
     give_up_on: Exceptions | None = None
+    check_arguments: bool = True
     is_send: bool = False  # Whether the step sends a signal; see `refused_sends.py`.
 
     def changed(self, **changes: Any) -> StepOptions:
@@ -102,7 +115,8 @@ class StepOptions(NamedTuple):
         for name, value in changes.items():
             if name not in _CONVERSIONS:
                 raise unexpected("options", name)
-            changes[name] = None if value is None else _CONVERSIONS[name](value, name)
+            default = self._field_defaults[name]
+            changes[name] = default if value is None else _CONVERSIONS[name](value, name)
         return self._replace(**changes)
 
     @property

@@ -75,6 +75,8 @@ class Host:
         # Whether a suspended workflow may resume once for several finished children, instead of
         # once for each child. Resuming is costly, because it replays the workflow's function.
         self.merges_wakes = True
+        # Whether workers with other code may exist. The test broker has none.
+        self.has_other_workers = True
         # The cache of workflows' stored steps.
         self.histories = Histories()
         # The cluster's feature level, which says which features all nodes support. It arrives with

@@ -5,7 +5,8 @@ repeated name is numbered in the order of the calls: `mail`, `mail #2`, and so o
 
 If that order changed in a later run, one call would get another call's result, and some work would
 be done twice. So each step is stored with a *digest* of its arguments. If a repeated name has
-another digest than before, the workflow fails.
+another digest than before, the worker releases the workflow, because a deploy may be in progress.
+If no worker has code that fits, the workflow fails. `check_arguments=False` turns that check off.
 
 There is one exception. A later run may skip an `except` block in which an earlier run stored a
 step, such as `mail`. If the code calls `mail` with other arguments after that block, the workflow
@@ -19,7 +20,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import REPEATS_NOTE, Restart
+from taskq.messages.steps import REPEATS_NOTE, Restart, Step
 from taskq.warning import warn_once
 from taskq.workflows.runs.digests import StepCalls
 from taskq.workflows.runs.errors import Suspended
@@ -41,12 +42,15 @@ class StepNames:
         # Maps each name in use to its highest number so far, such as 2 for `mail` after `mail #2`.
         self._counts: dict[str, int] = {}
         # The names whose first call in this run had different arguments than the stored step.
-        self._with_other_arguments: set[str] = set()
+        # Each maps to the name of that step.
+        self._changed_first_calls: dict[str, str] = {}
 
-    def take(self, name: str, arguments: bytes | None = None) -> str:
+    def take(self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True) -> str:
         """Returns the name under which a call in the workflow's code is stored.
 
         `arguments` are the serialized arguments of a step or child, and None for any other call.
+        `check_arguments` is the call's option of that name.
+
         Raises TypeError or ValueError for an invalid name. Raises CancelRequested if the workflow
         is cancelled and this call is the first in a `with taskq.commit()` block.
         """
@@ -57,13 +61,28 @@ class StepNames:
         run.steps.check_name(name)
         numbered = name
         if run.reader.repeats_names:
-            numbered = self._number(name)
-            if arguments is not None:
-                digest = self._digest_of(arguments)
-                while self._is_of_skipped_handler(numbered, digest):
-                    numbered = self._number(name)
-                self._compare(name, numbered, digest)
+            if arguments is None:
+                numbered = self._number(name)
+            else:
+                numbered = self._number_work(name, arguments, check_arguments=check_arguments)
         run.undos.before_step(numbered, has_effects=arguments is not None)
+        return numbered
+
+    def _number_work(self, name: str, arguments: bytes, *, check_arguments: bool) -> str:
+        """Does the same as `_number` for a step or child, and records or compares its digest."""
+        run = self._run
+        if name in self._changed_first_calls:
+            raise self._arguments_changed(self._changed_first_calls[name])
+        is_first_call = name not in self._counts
+        digest = self._digest_of(arguments)
+        numbered = self._number(name)
+        while self._is_of_skipped_handler(numbered, digest):
+            numbered = self._number(name)
+        stored = run.history.steps.get(numbered)
+        if stored is None:
+            run.exchange.metadata.digests[numbered] = digest
+        elif check_arguments and _differ(stored.digest, digest):
+            self._accept_or_halt(name, numbered, stored, is_first_call=is_first_call)
         return numbered
 
     def _number(self, name: str) -> str:
@@ -91,34 +110,35 @@ class StepNames:
             return False
         return bool(stored.digest & _IN_HANDLER) and _differ(stored.digest, digest)
 
-    def _compare(self, name: str, numbered: str, digest: int) -> None:
-        """Compares a call's digest with the stored digest. For a new step, records the digest.
+    def _accept_or_halt(self, name: str, numbered: str, stored: Step, *, is_first_call: bool) -> None:
+        """Handles a call whose arguments differ from those of its stored step.
 
-        A difference fails the run only if the name is used more than once.
+        The run halts only if the name repeats, that is, if a single run has used it twice.
         """
         run = self._run
-        if name in self._with_other_arguments:
-            # The first call had different arguments, and now the name is used a second time.
-            raise self._arguments_changed(name)
-        stored = run.history.steps.get(numbered)
-        if stored is None:
-            run.exchange.metadata.digests[numbered] = digest
-        elif _differ(stored.digest, digest):
-            second = run.history.steps.get(f"{name} #2")
-            has_repeated_before = second is not None and run.exchange.has_note(REPEATS_NOTE)
-            if numbered != name or has_repeated_before:
-                raise self._arguments_changed(numbered)
-            self._with_other_arguments.add(name)
-            doubt = (
-                f"The step {name!r} has other arguments than when it ran. The workflow will die if "
-                "it uses that name again, so give later calls another name."
+        if not is_first_call or self._has_repeated_before(name, stored):
+            raise self._arguments_changed(numbered)
+        self._changed_first_calls[name] = numbered
+        if not run.steps.doubt:
+            run.steps.doubt = (
+                f"The step {name!r} has other arguments than when it ran, and keeps its stored "
+                "result. If a deploy has removed an earlier call, this call is skipped: give it "
+                "another name. If the name is used again, the workflow dies, unless this call has "
+                "the option check_arguments=False."
             )
-            if not run.steps.doubt:
-                run.steps.doubt = doubt
-            # `made` and `position` are event numbers. If this run has already received a result
-            # that is newer than the stored step, that step came from an earlier place in the code.
-            if stored.made < run.steps.position:
-                self._warn_of_moved_call(name)
+        # `made` and `position` are event numbers. If this run has already received a result
+        # that is newer than the stored step, that step came from an earlier place in the code.
+        if stored.made < run.steps.position:
+            self._warn_of_moved_call(name)
+
+    def _has_repeated_before(self, name: str, first: Step) -> bool:
+        """Returns whether an earlier run has used a name again after the stored step `first`."""
+        run = self._run
+        following = run.history.steps.get(f"{name} #{self._counts[name] + 1}")
+        if following is None or not run.exchange.has_note(REPEATS_NOTE):
+            return False
+        # A run that skips a handler's step takes the next number, without using the name twice.
+        return bool(following.digest & _IN_HANDLER) or not first.digest & _IN_HANDLER
 
     def _warn_of_moved_call(self, name: str) -> None:
         """Warns that a call may get the result of another call.
@@ -134,13 +154,23 @@ class StepNames:
         warn_once(_log, text)
 
     def _arguments_changed(self, name: str) -> Suspended:
+        """Halts a run whose code does not fit a stored step. Returns the exception to raise."""
+        run = self._run
+        problem = f"The step {name!r} has other arguments than when it ran."
+        # A cancelled workflow can run its pending undos without any code that fits.
+        has_due_undos = run.cancel.number > 0 and bool(run.undos.log.pending)
+        if run.host.has_other_workers and not (has_due_undos or run.reader.is_last_release):
+            text = "Task %s %s is released, in case another worker has code that fits. %s"
+            _log.warning(text, run.context.name, run.context.id, problem)
+            return run.release()
         text = (
-            f"The step {name!r} has other arguments than when it ran. Its name repeats, so the "
-            "calls may have changed their order. Restore the old code or settings, and redrive the "
-            "task. Read settings inside the step. Where order or arguments can vary, give each "
-            'call its own name, such as f"pay {user.id}".'
+            f"{problem} Its name repeats, so the calls may have changed their order. Restore the old "
+            "code or settings, and redrive the task. Read settings inside the step. Where order or "
+            'arguments can vary, give each call its own name, such as f"pay {user.id}". If the '
+            "order is certain, as in a chat, give the step or child the option "
+            "check_arguments=False instead, and redrive."
         )
-        return self._run.fail(NoRetry(text))
+        return run.fail(NoRetry(text))
 
     def _warn_if_skipped(self, name: str) -> None:
         """Warns of a step in a `finally` block that will never run.
