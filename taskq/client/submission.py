@@ -7,10 +7,10 @@ a unique key, are sent as a dictionary of strings called the task's terms. A tas
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range
 from taskq.client.identifier import new_task_id

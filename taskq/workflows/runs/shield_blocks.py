@@ -31,7 +31,7 @@ class _Block:
             self._first_made = made
 
 
-# The blocks around the running code, innermost first. An asyncio task inherits those of its creator.
+# The blocks around the running code, innermost first. An asyncio task inherits its creator's.
 _open_blocks: ContextVar[tuple[_Block, ...]] = ContextVar("taskq_shield_blocks", default=())
 
 

@@ -1,4 +1,4 @@
-"""Matches the undos that a run declares with the stored undos, also if a deploy has added arguments.
+"""Matches the undos that a run declares with the stored undos.
 
 An undo's key consists of its *call*, a digest of the task and its arguments, and of a count that
 tells equal calls apart. A declaration normally is the stored undo with the same key.
@@ -114,7 +114,7 @@ class UndoMatcher:
 
     @cached_property
     def _unreached_commits(self) -> deque[tuple[int, str]]:
-        """The serial and the first step of each stored commit that the code may have yet to reach."""
+        """The serial and the first step of each stored commit that may still lie ahead."""
         return deque(self._run.history.undos.log().commit_steps.items())
 
 

@@ -145,7 +145,9 @@ def chat_of(scene, kind, options_of):
                 step = taskq.step_async.options(**options_of()).options(max_retries=1)
                 answer = await step("model", scene.do, turn, prompt())
             else:
-                answer = await (await scene.task.options(**options_of()).submit_async(turn, prompt()))
+                answer = await (
+                    await scene.task.options(**options_of()).submit_async(turn, prompt())
+                )
             answers.append(answer)
             await go.wait_async()
         return answers

@@ -130,7 +130,9 @@ def test_an_undo_covers_the_concurrent_step_that_has_ended_first(scene, shields,
         has_flight = asyncio.Event()
         await scene.step_async("mail")
         if shields == "each branch":
-            await asyncio.gather(*(book_in_shield(name, has_flight) for name in ("hotel", "flight")))
+            await asyncio.gather(
+                *(book_in_shield(name, has_flight) for name in ("hotel", "flight"))
+            )
         else:
             with taskq.shield():
                 await asyncio.gather(*(book(name, has_flight) for name in ("hotel", "flight")))
