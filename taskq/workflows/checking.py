@@ -26,13 +26,22 @@ from taskq.functions.context import state_of
 from taskq.functions.failure import describe, first_line
 from taskq.functions.function import Ended
 from taskq.limits import UNKNOWN_RELEASES_MAX
-from taskq.messages.steps import SEPARATOR, LoadSteps, PutSteps, Step, StepPage, StepsStored, Wait
+from taskq.messages.steps import (
+    GRAPH_NAME,
+    SEPARATOR,
+    LoadSteps,
+    PutSteps,
+    Step,
+    StepPage,
+    StepsStored,
+    Wait,
+)
 from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
 from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMEOUT, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
 from taskq.workflows.runs.mailbox import changed_answer_text
-from taskq.workflows.runs.names import StepNames
+from taskq.workflows.runs.names import StepNames, is_from_handler
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.undo_log import Happened
@@ -146,7 +155,9 @@ class _CheckedNames(StepNames):
         super().__init__(run)
         self.taken: set[str] = set()
 
-    def take(self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True) -> str:
+    def take(
+        self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True
+    ) -> str:
         numbered = super().take(name, arguments, check_arguments=check_arguments)
         if not self._run.is_halted:
             self.taken.add(numbered)
@@ -439,6 +450,25 @@ def _check_steps(
     # `doubt` is a warning that stored results may belong to other calls.
     if run.steps.doubt:
         return Finding(Problem.UNCHECKED, run.steps.doubt)
+    return _removed_child(run, ahead) if is_suspended else None
+
+
+def _removed_child(run: Run, ahead: list[Step]) -> Finding | None:
+    """Warns of a removed child that is named after its task, as any later submit of it would be.
+
+    The replay ends at the current wait, so it cannot tell whether such a submit follows.
+    """
+    if run.context.name == GRAPH_NAME:
+        return None  # A graph does not submit its finished parts again.
+    for step in ahead:
+        has_default_name = step.kind == CHILD and step.name == step.child_name
+        if has_default_name and not is_from_handler(step) and run.definition.find_task(step.name):
+            text = (
+                f"The code no longer submits the stored child {step.name!r}. If it submits that "
+                "task later, it gets the stored child, and the work is skipped. Give the later "
+                "child another name with options(step=...)."
+            )
+            return Finding(Problem.UNCHECKED, text)
     return None
 
 

@@ -45,7 +45,9 @@ class StepNames:
         # Each maps to the name of that step.
         self._changed_first_calls: dict[str, str] = {}
 
-    def take(self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True) -> str:
+    def take(
+        self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True
+    ) -> str:
         """Returns the name under which a call in the workflow's code is stored.
 
         `arguments` are the serialized arguments of a step or child, and None for any other call.
@@ -108,9 +110,11 @@ class StepNames:
         stored = self._run.history.steps.get(name)
         if stored is None or digest & _IN_HANDLER:
             return False
-        return bool(stored.digest & _IN_HANDLER) and _differ(stored.digest, digest)
+        return is_from_handler(stored) and _differ(stored.digest, digest)
 
-    def _accept_or_halt(self, name: str, numbered: str, stored: Step, *, is_first_call: bool) -> None:
+    def _accept_or_halt(
+        self, name: str, numbered: str, stored: Step, *, is_first_call: bool
+    ) -> None:
         """Handles a call whose arguments differ from those of its stored step.
 
         The run halts only if the name repeats, that is, if a single run has used it twice.
@@ -138,7 +142,7 @@ class StepNames:
         if following is None or not run.exchange.has_note(REPEATS_NOTE):
             return False
         # A run that skips a handler's step takes the next number, without using the name twice.
-        return bool(following.digest & _IN_HANDLER) or not first.digest & _IN_HANDLER
+        return is_from_handler(following) or not is_from_handler(first)
 
     def _warn_of_moved_call(self, name: str) -> None:
         """Warns that a call may get the result of another call.
@@ -164,11 +168,10 @@ class StepNames:
             _log.warning(text, run.context.name, run.context.id, problem)
             return run.release()
         text = (
-            f"{problem} Its name repeats, so the calls may have changed their order. Restore the old "
-            "code or settings, and redrive the task. Read settings inside the step. Where order or "
-            'arguments can vary, give each call its own name, such as f"pay {user.id}". If the '
-            "order is certain, as in a chat, give the step or child the option "
-            "check_arguments=False instead, and redrive."
+            f"{problem} Its name repeats, so the calls may have changed their order. If they have "
+            "not, give them the option check_arguments=False. Otherwise restore the old code or "
+            "settings. Then redrive the task. Read settings inside the step. Where order or "
+            'arguments can vary, give each call its own name, such as f"pay {user.id}".'
         )
         return run.fail(NoRetry(text))
 
@@ -187,6 +190,11 @@ class StepNames:
                 "use taskq.undo(task.spec(...), always=True)."
             )
             warn_once(_log, text)
+
+
+def is_from_handler(stored: Step) -> bool:
+    """Returns whether a step or child was made while the code was handling an exception."""
+    return bool(stored.digest & _IN_HANDLER)
 
 
 def _differ(stored: int, digest: int) -> bool:

@@ -220,6 +220,46 @@ def test_a_ready_workflow_goes_on_with_its_next_step(shop: Shop, style: Any) -> 
     assert shop.check() == {"fine": 1, "problems": 0, "unchecked": 0, "findings": []}
 
 
+@pytest.mark.parametrize(
+    ("call_count", "check_arguments", "problems"),
+    [(1, True, ["unchecked"]), (2, True, ["dies"]), (1, False, []), (2, False, [])],
+)
+def test_changed_arguments_are_reported_with_the_option_that_allows_them(
+    shop: Shop, call_count: int, check_arguments: bool, problems: list[str]
+) -> None:
+    def version(prompt: str, **options: Any) -> Any:
+        def flow() -> None:
+            for _ in range(call_count):
+                step.options(**options)("model", shop.do, prompt)
+            go.wait()
+
+        return flow
+
+    shop.begin(version("Be kind."))
+    shop.deploy(version("Be brief.", check_arguments=check_arguments))
+    assert shop.problems() == problems
+    for finding in shop.check()["findings"]:
+        assert "check_arguments=False" in finding["text"]
+
+
+def test_a_removed_child_that_a_later_submit_would_get_is_a_warning(shop: Shop) -> None:
+    def version(*items: str) -> Any:
+        def flow() -> None:
+            for item in items:
+                shop.pack.submit(item).result()
+            go.wait()
+            shop.pack.submit("invoice").result()
+
+        return flow
+
+    shop.begin(version("welcome"))
+    assert shop.problems() == []
+    shop.deploy(version())
+    (finding,) = shop.check()["findings"]
+    assert finding["problem"] == "unchecked"
+    assert "no longer submits the stored child 'pack'" in finding["text"]
+
+
 def test_equal_findings_are_grouped(shop: Shop) -> None:
     def version(word: str) -> Any:
         def flow(number: int) -> None:
