@@ -58,7 +58,8 @@ FEATURES = {
     " repeated step names; a redrive retries all failed children; one size limit for results,"
     " steps, signals and values; large tasks and map values have retention budgets of their own;"
     " a cheaper index for listings over many queues, and for random ids",
-    6: "a backlog is stored in pages, and its payloads in volumes",
+    6: "a backlog is stored in pages, and its payloads in volumes;"
+    " a redrive from a step can keep the idempotency keys",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -244,6 +245,8 @@ PAGES = 6
 VOLUMES = 6
 # The reason of a task that expires after an unsuccessful attempt includes that attempt's error.
 ERROR_IN_EXPIRY = 6
+# A redrive from a step can keep the idempotency keys. A workflow records which steps allow that.
+KEPT_KEYS = 6
 
 
 class Build(NamedTuple):

@@ -34,7 +34,7 @@ LEADING_MESSAGES = {
         "SearchTasks CountTasks ListTasks FindTasks DescribeTask ExplainTasks"
         " ExplainQueues ListWaits ListFailures ListDead RedriveDead DeleteDead"
     ),
-    "workflows": "LoadSteps PutSteps Wait Restart ReadSteps RedriveFrom",
+    "workflows": "LoadSteps PutSteps Wait Restart ReadSteps RedriveFrom RedriveKeepingKeys",
     "flow-control": "PutLimit ListLimits DeleteLimit CloseLimit",
     "schedules": "PutSchedule GetSchedule ListSchedules",
     "output": "",

@@ -22,7 +22,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Annotated, Any, Final, NamedTuple
 
-from taskq import limits
+from taskq import levels, limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
 from taskq.commands import Wait as WaitMs
 from taskq.fields import Id, Int, JsonName, ListOf, MapOf, Maybe, Record, Text, Time
@@ -380,7 +380,7 @@ class StepPage(NamedTuple):
     ] = []
     repeats_names: Annotated[Flag, "true: the workflow may repeat the names of steps"] = False
     life: Annotated[
-        Count, "1 plus the number of restarts and redrives from a step; 0: the node is older"
+        Count, "1 plus the number of restarts and RedriveFrom commands; 0: the node is older"
     ] = 0
     fatal_error: Annotated[
         Words, "in LoadSteps, the fatal error that the task survived because undos are pending"
@@ -638,6 +638,35 @@ class RedriveFrom(NamedTuple):
 
     The task must be dead, or cancelled with its arguments kept. The command drops `step`, its parts
     (named `step/...`) and all later steps, and cancels their unfinished children. Signals are kept.
+    """
+
+    task_id: TaskId
+    step: Annotated[MaybeName, "name of the first step to run again; empty: all steps"] = ""
+    change_id: Annotated[RepeatId, "a random id; a retry only returns the first reply"] = None
+
+
+@route(
+    "POST /v1/tasks/{task_id}/redrive-keeping-keys",
+    "Run a dead workflow again from a step, with its old idempotency keys",
+)
+@message(
+    0x75,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Done,
+    since=levels.KEPT_KEYS,
+    scope=By.TASK,
+    weight=200,  # it reads up to 100 parts of the step, and up to 100 unfinished children
+)
+class RedriveKeepingKeys(NamedTuple):
+    """Does the same as RedriveFrom, but the repeated steps keep their idempotency keys.
+
+    Send it only if nothing has reversed those steps, because other systems will ignore their
+    repeated requests.
+
+    It is refused with `WRONG_STATE` if an undo without `always` has run. It is also refused if it
+    would repeat a step from before an earlier RedriveFrom, or a child workflow that is unfinished,
+    has run such an undo, or has changed its keys.
     """
 
     task_id: TaskId

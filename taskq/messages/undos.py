@@ -30,6 +30,8 @@ PENDING_NAME_COUNT_MAX: Final = 10
 PARENT_ROLLED_BACK: Final = " (its workflow has run its undos)"
 
 _ENTRY_PREFIX: Final = "(undos)/"
+# The beginning of the last entry's event, if only undos with `always` have run.
+_ONLY_ALWAYS_EVENT: Final = b'["finished", "", "", true'
 _SERIAL_DIGITS_MAX: Final = 9
 # The maximum bytes that are decoded from one line of names.
 _NAMES_SIZE_MAX: Final = 4_000
@@ -71,13 +73,21 @@ class UndoEntry(NamedTuple):
     # The step at which a redrive should begin: the first one whose work the undos may have
     # reversed. Empty until the undos have run.
     redrive_from: str = ""
-    # What has happened, as JSON that only workers read. Empty if the cluster wrote the entry.
+    # What has happened, as JSON that workers write. Empty if the cluster wrote the entry.
     event: bytes = b""
     # For a new undo, the serialized task. Only workers may read it, as its arguments may be secret.
     task: bytes = b""
     # The latest step at which a redrive may begin. Empty means the same as `redrive_from`.
     # For a new undo in a `shield()` block, the block's first step, which only workers read.
     redrive_limit: str = ""
+
+    @property
+    def has_run_only_always(self) -> bool:
+        """Whether this entry ends the log, and says that no undo without `always` has run.
+
+        Workers of version 0.5.0 never say that.
+        """
+        return self.event.startswith(_ONLY_ALWAYS_EVENT)
 
     def encode(self) -> bytes:
         """Encodes the entry as the value of a step."""

@@ -160,7 +160,8 @@ def _record_finish(run: Run) -> None:
         latest = _first_undone_step(run, candidates)
         if latest is not candidates[0]:
             limit = latest.name.removesuffix(TIMEOUT)
-    entry = log.add(Event(Happened.FINISHED), redrive_from=first, redrive_limit=limit)
+    event = Event(Happened.FINISHED, always=not log.ordinary)
+    entry = log.add(event, redrive_from=first, redrive_limit=limit)
     run.exchange.store(entry)
 
 

@@ -29,6 +29,7 @@ from taskq.messages.steps import (
     FindKey,
     ReadSteps,
     RedriveFrom,
+    RedriveKeepingKeys,
     Signal,
     Step,
     StepKind,
@@ -249,22 +250,31 @@ class AsyncSteps(ClientPart):
         return UUID(bytes=reply.task_id)
 
     async def redrive(
-        self, task_id: TaskIdLike, *, from_step: str = "", timeout: Duration | None = None
+        self,
+        task_id: TaskIdLike,
+        *,
+        from_step: str = "",
+        keep_keys: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
         """Runs a dead workflow again from one of its steps.
 
         - `task_id`: the workflow's id.
         - `from_step`: the name of the step. The default is the first step.
+        - `keep_keys`: whether the repeated steps keep their idempotency keys. Pass it
+          [only if nothing has reversed them](reference/workflows.md#keeping-the-idempotency-keys).
         - `timeout`: overrides the client's timeout.
 
         That step and all later steps are dropped, and their unfinished children are cancelled.
         Signals are kept.
 
         The task must be dead, or be a cancelled task with `keep_args`. Otherwise this raises
-        RequestRefused (`WRONG_STATE`). Raises NotFound if there is no such task.
+        RequestRefused (`WRONG_STATE`), as it does if the keys cannot be kept. Raises NotFound if
+        there is no such task.
         """
+        command_class = RedriveKeepingKeys if keep_keys else RedriveFrom
         # The new id identifies this request, so that the cluster can recognize a retry.
-        command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
+        command = command_class(task_id_bytes(task_id), from_step, new_task_id())
         await self._client.call(command, timeout)
 
 

@@ -30,7 +30,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import count_if_large, cut
-from taskq.machine.steps import undo_log
+from taskq.machine.steps import kept_keys, undo_log
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key, with_outcome
 from taskq.machine.steps.signals import awaits_redrive
@@ -151,7 +151,8 @@ def _adopt(state: State, head: StepsHead, child: Task, dropped: StoredStep) -> N
     _reopen(state, head, child, dropped)
     if child.state == DEAD:
         error = f"{undo_log.work_was_undone(state, child).message}; then redrive its parent"
-        end = ChildEnd(head.id, child.id, _OUTCOMES[DEAD], None, error)
+        has_spent_keys = kept_keys.has_spent_keys(state, child)
+        end = ChildEnd(head.id, child.id, _OUTCOMES[DEAD], None, error, has_spent_keys)
         state.memory(Workflows).ends.append(end)
     elif child.state >= COMPLETED:  # States from COMPLETED on are final.
         # `result_size` is -1 if the child has no result.
@@ -254,7 +255,8 @@ def note_end(state: State, task: Task, result: bytes | None) -> None:
         if attempt_record:
             attempt_error = unpack(attempt_record)[-1]
             error = cut(attempt_error, steps.ERROR_SIZE_MAX) or error
-    end = ChildEnd(task.parent, task.id, _OUTCOMES[task.state], result, error)
+    has_spent_keys = kept_keys.has_spent_keys(state, task)
+    end = ChildEnd(task.parent, task.id, _OUTCOMES[task.state], result, error, has_spent_keys)
     state.memory(Workflows).ends.append(end)
     state.step_counts.is_changed = True
 
@@ -284,6 +286,8 @@ def store_ends(state: State) -> None:
         head = memory.find_head(state, end.parent_id)
         assert head is not None, "a child without the head of its parent"
         memory.resolve(state, head, step, _with_result(state, head, step, end))
+        if end.has_spent_keys:
+            kept_keys.forbid_up_to(head, step.made)
         head.ended += 1
         wake_if_reached(state, head)
         # The result may enlarge a parent that has already ended. Retention has a separate budget

@@ -228,7 +228,7 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
         # `marked_by` shows that the last run has marked the steps whose errors killed the task.
         # Adding the run's token to `fatal_runs` invalidates those steps, so a redrive repeats them.
         if len(head.fatal_runs) == _FATAL_RUNS_MAX and state.runs(levels.SAFE_REDRIVES):
-            head.forgotten_deaths += 1
+            head.same_key_drops += 1
         head.fatal_runs = [*head.fatal_runs, task.token][-_FATAL_RUNS_MAX:]
         head.generation += 1
 
@@ -379,6 +379,7 @@ STEPS = Feature(
         steps.SendSignal: waking.send_signal,
         steps.Restart: restarting.restart,
         steps.RedriveFrom: rewinding.redrive_from,
+        steps.RedriveKeepingKeys: rewinding.redrive_from,
         Deliver: mailbox.deliver,
         DeliverFromRun: mailbox.deliver_from_run,
         ClaimById: needed.claim_by_id,
@@ -401,7 +402,14 @@ STEPS = Feature(
         DeliverFromRun: _check_scope_of_signal,
     },
     memory=Workflows,
-    growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom, Deliver, DeliverFromRun),
+    growing=(
+        steps.Signal,
+        steps.SendSignal,
+        steps.RedriveFrom,
+        steps.RedriveKeepingKeys,
+        Deliver,
+        DeliverFromRun,
+    ),
     next_due=_next_due,
     advance=_advance,
     settle=_settle,

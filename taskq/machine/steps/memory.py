@@ -62,6 +62,8 @@ class ChildEnd(NamedTuple):
     outcome: str
     value: bytes | None
     error: str
+    # Whether a child that replaces this one needs a new idempotency key (`kept_keys.py`).
+    has_spent_keys: bool
 
 
 class Workflows:

@@ -232,6 +232,10 @@ class StepsHead:
         self._init_level_4()
         self._init_level_5()
 
+        # Stored from feature level 6 on. The steps that were created from this position on can be
+        # repeated with their idempotency keys (`kept_keys.py`). 0 if nothing was recorded.
+        self.keys_from = 0
+
     def _init_level_4(self) -> None:
         """Sets the fields that are stored from feature level 4 on."""
         # The bytes that this workflow adds to the total of its queue and name.
@@ -274,8 +278,9 @@ class StepsHead:
         self.undo_entry_count = 0
         # Whether dead children still need a note that this workflow has rolled back.
         self.marks_children = False
-        # The number of tokens that were removed from `fatal_runs` to keep that list short.
-        self.forgotten_deaths = 0
+        # How many generations have kept the idempotency keys, apart from those in `fatal_runs`:
+        # the tokens that were removed to keep that list short, and each `RedriveKeepingKeys`.
+        self.same_key_drops = 0
         # `start_count`, split by signal name. The sum can be too low, because the number of names
         # is limited and signals from before level 5 were not counted.
         self.start_counts: dict[str, int] = {}
@@ -302,12 +307,11 @@ class StepsHead:
 
     @property
     def life(self) -> int:
-        """Returns 1 plus the number of restarts and of redrives from a step.
+        """Returns 1 plus the number of restarts and of redrives that have changed the keys.
 
-        `generation` counts those events, but also counts fatal runs, so the fatal runs are
-        subtracted. `forgotten_deaths` covers those that `fatal_runs` no longer lists.
+        `generation` counts those events, but also the drops that keep the idempotency keys.
         """
-        return 1 + self.generation - len(self.fatal_runs) - self.forgotten_deaths
+        return 1 + self.generation - len(self.fatal_runs) - self.same_key_drops
 
     @property
     def step_count(self) -> int:
@@ -336,7 +340,7 @@ class StepsHead:
     def _optional_fields(self) -> list[Any]:
         """Returns the fields that were added to the record after feature level 3.
 
-        They form six groups, and the record ends after the last group that is in use. Released
+        They form seven groups, and the record ends after the last group that is in use. Released
         versions write the same lengths, so add new fields only at the end.
         """
         counted: list[Any] = [self.counted]
@@ -349,12 +353,15 @@ class StepsHead:
             self.has_mailbox, self.has_restarted,
         ]
         level_5: list[Any] = [
-            self.turn_note_count, self.undo_entry_count, self.marks_children, self.forgotten_deaths,
+            self.turn_note_count, self.undo_entry_count, self.marks_children, self.same_key_drops,
             self.start_counts, self.start_size, self.handing_key, self.handed_to,
             self.stores_for, self.backlog, self.backlog_wanted,
             self.awaited, self.ended_at_wait, self.check_due, self.is_deadlock_victim,
         ]
         # fmt: on
+        level_6: list[Any] = [self.keys_from]
+        if any(level_6):
+            return [*counted, *kept_signals, *passed, *read_marks, *mailbox, *level_5, *level_6]
         if any(level_5):
             return [*counted, *kept_signals, *passed, *read_marks, *mailbox, *level_5]
         if any(mailbox):
@@ -398,10 +405,12 @@ class StepsHead:
             head.has_mailbox, head.has_restarted = rest[13:15]
         if len(rest) > 15:
             head.turn_note_count, head.undo_entry_count = rest[15:17]
-            head.marks_children, head.forgotten_deaths = rest[17:19]
+            head.marks_children, head.same_key_drops = rest[17:19]
             head.start_counts, head.start_size, head.handing_key, head.handed_to = rest[19:23]
             head.stores_for, head.backlog, head.backlog_wanted = rest[23:26]
             head.awaited, head.ended_at_wait, head.check_due, head.is_deadlock_victim = rest[26:30]
+        if len(rest) > 30:
+            head.keys_from = rest[30]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

@@ -13,6 +13,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import repeated
 from taskq.machine.rules.submit import why_too_large
+from taskq.machine.steps import kept_keys
 from taskq.machine.steps.rewinding import begin_drop, forget_cancel
 from taskq.machine.steps.runs import begin, end_run, why_no_workflow
 from taskq.machine.store.task import DID_WAIT
@@ -58,6 +59,7 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
     head.read_signals = command.read  # These signals are deleted together with the other steps.
     # Only a child needs this flag, which tells its parent that the original payload is gone.
     head.has_restarted = bool(task.parent) and state.runs(levels.MAILBOX)
+    kept_keys.begin_life(state, head, first=1)
     begin_drop(state, task, head, first=1)  # Deletes from the first step on.
     task.outcome_state = task.state  # A retry of this command receives the same reply.
     state.tasks.save(task)

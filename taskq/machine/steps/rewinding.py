@@ -1,4 +1,4 @@
-"""Handles `RedriveFrom`, which runs a dead or cancelled workflow again from one of its steps.
+"""Handles `RedriveFrom` and `RedriveKeepingKeys`, which run a workflow again from one of its steps.
 
 Steps are numbered in the order of their creation. The chosen step and all later steps are
 *dropped*, which means deleted. The task is suspended while `chores.py` drops them. That usually
@@ -18,7 +18,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import leave_waiting
-from taskq.machine.steps import deadlocks, undo_log
+from taskq.machine.steps import deadlocks, kept_keys, undo_log
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import StepsHead, name_key
 from taskq.machine.steps.waking import suspend
@@ -32,7 +32,7 @@ from taskq.machine.store.task import (
     no_task,
     shown,
 )
-from taskq.messages.steps import SEPARATOR, RedriveFrom
+from taskq.messages.steps import SEPARATOR, RedriveFrom, RedriveKeepingKeys
 from taskq.messages.undos import FINISHED_STATES, RUNNING_STATES
 from taskq.results import Done
 
@@ -40,7 +40,7 @@ from taskq.results import Done
 _PARTS_SEEN: Final = 100
 
 
-def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
+def redrive_from(state: State, command: RedriveFrom | RedriveKeepingKeys) -> Done | Refusal:
     """Redrives a task, and schedules the drop of its steps.
 
     A retry with the same `change_id` has no effect.
@@ -62,9 +62,15 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
     first = _first_made(state, task, command.step) if command.step else 1
     if not first:
         return refuse(ErrorCode.NOT_FOUND, f'task {shown(task.id)} has no step "{command.step}"')
+    keeps_keys = isinstance(command, RedriveKeepingKeys)
+    refusal = _why_undos_forbid(state, task, first)
+    if keeps_keys and head is not None:
+        refusal = kept_keys.why_not_kept(state, task, head, first) or refusal
+    if refusal is not None:
+        return refusal
     # `redrive` refuses a workflow that has run its undos, unless `rewound_task` names it.
     memory.rewound_task = task.id
-    refusal = _why_undos_forbid(state, task, first) or redrive(state, task)
+    refusal = redrive(state, task)
     memory.rewound_task = b""
     if refusal is not None:
         return refusal
@@ -78,6 +84,10 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
         forget_cancel(state, task, head)
     # `redrive` has queued the task, but it must not run before its steps are dropped.
     leave_waiting(state, task)
+    if keeps_keys:
+        head.same_key_drops += 1
+    else:
+        kept_keys.begin_life(state, head, first)
     begin_drop(state, task, head, first)
     state.tasks.save(task)
     return Done()

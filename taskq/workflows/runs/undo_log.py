@@ -60,6 +60,8 @@ class Event(NamedTuple):
     # Identifies an undo in every run: a digest of its task and arguments, followed by a count that
     # tells identical declarations apart.
     key: str = ""
+    # Whether an undo has `always`. For FINISHED, whether all undos that have run have it. Nodes
+    # read that with `UndoEntry.has_run_only_always`.
     always: bool = False
     # The serials of the undos that a commit drops.
     dropped: Sequence[int] = ()

@@ -111,7 +111,9 @@ def _redrive_from(scene):
     page = scene.machine.ask(steps.ReadSteps(task_id))
     names = [] if isinstance(page, Refusal) else [step.name for step in page.steps]
     change_id = scene.pick(None, scene.random.randbytes(16))
-    return steps.RedriveFrom(task_id, scene.pick("", "a", *names), change_id)
+    keeps_keys = scene.level >= 6 and scene.chance(0.4)
+    command_class = steps.RedriveKeepingKeys if keeps_keys else steps.RedriveFrom
+    return command_class(task_id, scene.pick("", "a", *names), change_id)
 
 
 def random_receiver(scene):

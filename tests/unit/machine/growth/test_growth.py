@@ -256,6 +256,7 @@ STEP_ROWS = {
     "Advance cancels children": lambda w: c.Advance(),
     "Restart": lambda w: steps.Restart(*w.workflow()),
     "RedriveFrom": lambda w: steps.RedriveFrom(w.dead_workflow(), "part"),
+    "RedriveKeepingKeys": lambda w: steps.RedriveKeepingKeys(w.dead_workflow(), "part"),
     "DeleteDead workflow": lambda w: c.DeleteDead([w.dead_workflow()]),
     "Advance deletes steps": lambda w: c.Advance(),
 }

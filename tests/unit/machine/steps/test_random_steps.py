@@ -131,6 +131,7 @@ class Lives(Runs):
             lambda: steps.Signal(run[0], "go", pick("123")),
             lambda: steps.Restart(*run, pick([b"", bytes(2_000)]), [number(9), number(9)]),
             lambda: steps.RedriveFrom(task_id, pick(["", *NAMES[:4]])),
+            lambda: steps.RedriveKeepingKeys(task_id, pick(["", *NAMES[:4]])),
             *[lambda: c.TaskResult(*run, number(3) == 0, b"r", "no", pick([True, False]))] * 3,
             lambda: c.Nack(*run, pick([0, 5])),
             *[lambda: c.CancelTask(task_id, number(4) == 0)] * 2,
