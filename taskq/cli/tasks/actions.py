@@ -21,7 +21,7 @@ from taskq.cli.command import Command, Function, pass_client
 from taskq.cli.tasks import deferred, undos, verbs
 from taskq.cli.tasks.filters import filter_flags
 from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_ids
-from taskq.cli.tasks.verbs import Outcome, Selection
+from taskq.cli.tasks.verbs import Outcome, Rewind, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
@@ -58,7 +58,7 @@ def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
 
 
 def from_options(function: Function) -> Function:
-    """Adds `--from` and `--from-start` to a command that redrives; `first_step` reads them."""
+    """Adds the options of a redrive from a step to a command. `rewind_of` reads them."""
     step = click.option(
         "--from",
         "step",
@@ -66,18 +66,32 @@ def from_options(function: Function) -> Function:
         help="Run this step of a workflow and all later steps again.",
     )
     start = click.option("--from-start", is_flag=True, help="Run all steps of a workflow again.")
-    return step(start(function))
+    keep_keys = click.option(
+        "--keep-keys",
+        is_flag=True,
+        help="With --from and one id: repeat the steps with their old idempotency keys. Use it only"
+        " if nothing has reversed these steps.",
+    )
+    return step(start(keep_keys(function)))
 
 
-def first_step(step: str | None, from_start: bool) -> str | None:
-    """Returns the name of the first workflow step that a redrive runs again.
+def rewind_of(
+    step: str | None, *, from_start: bool, keep_keys: bool, id_count: int
+) -> Rewind | None:
+    """Returns the options of a redrive from a step, or None if only failed steps are to run again.
 
-    An empty string means all steps, and None means only the failed step. Raises click.UsageError if
-    `--from` is empty or is combined with `--from-start`.
+    `id_count` is the number of ids on the command line. Raises click.UsageError for an empty
+    `--from`, and for options that do not fit together.
     """
     if step == "" or (step is not None and from_start):
         raise click.UsageError("--from requires a step's name, and excludes --from-start.")
-    return "" if from_start else step
+    if step is None and not from_start:
+        if keep_keys:
+            raise click.UsageError("--keep-keys requires --from. A plain redrive keeps the keys.")
+        return None
+    if keep_keys and id_count != 1:
+        raise click.UsageError("--keep-keys requires the id of a single workflow.")
+    return Rewind(step or "", keep_keys)
 
 
 @_action("cancel")
@@ -187,6 +201,7 @@ def redrive_command(
     client: Client,
     step: str | None,
     from_start: bool,
+    keep_keys: bool,
     yes: bool,
     as_json: bool,
     **selection_options: Any,
@@ -196,14 +211,15 @@ def redrive_command(
     The tasks keep their ids and their history. Cancelled and expired tasks can also be redriven if
     they have keep_args. Select them by id or with --state.
 
-    A workflow repeats only the step that failed, unless you pass --from or --from-start. A
+    A workflow repeats only the steps that failed, unless you pass --from or --from-start. A
     filter skips the children of workflows that have run their undos.
     """
-    from_step = first_step(step, from_start)
+    id_count = len(selection_options["ids_or_prefixes"])
+    rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
     # `taskq dead redrive` also works on old clusters, but only without --from and --from-start.
-    error_context = _suggesting_dead_command("redrive") if from_step is None else nullcontext()
+    error_context = _suggesting_dead_command("redrive") if rewind is None else nullcontext()
     with error_context:
-        outcome = verbs.redrive(client, _selection(client, **selection_options), from_step, yes=yes)
+        outcome = verbs.redrive(client, _selection(client, **selection_options), rewind, yes=yes)
     _report_and_exit(outcome, as_json)
 
 

@@ -24,7 +24,7 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks import verbs
-from taskq.cli.tasks.actions import first_step, from_options
+from taskq.cli.tasks.actions import from_options, rewind_of
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.filters import as_flags
 from taskq.cli.tasks.task import report_task, task_document
@@ -243,22 +243,24 @@ def redrive_dead(
     every: bool,
     step: str | None,
     from_start: bool,
+    keep_keys: bool,
     as_json: bool,
 ) -> None:
     """Make dead tasks ready again.
 
     The tasks keep their ids and their history, and their retry counters are reset. A workflow
-    repeats only the step that failed, unless you pass --from or --from-start. With these options,
+    repeats only the steps that failed, unless you pass --from or --from-start. With these options,
     you can also pass the id of a cancelled workflow that has keep_args.
 
     --queue and --all skip the children of workflows that have run their undos.
     """
-    from_step = first_step(step, from_start)
+    id_count = len(ids_or_prefixes)
+    rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
     tasks = _selection(client, ids_or_prefixes, queue, every)
     if ids_or_prefixes:
-        _report_and_exit(verbs.redrive(client, tasks, from_step, yes=True), as_json)
+        _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True), as_json)
     else:
-        _report_and_exit(verbs.redrive_listed(client, tasks.task_ids or [], from_step), as_json)
+        _report_and_exit(verbs.redrive_listed(client, tasks.task_ids or [], rewind), as_json)
 
 
 @dead_command.command("delete")

@@ -26,7 +26,7 @@ from uuid import UUID
 import click
 
 from taskq.cli.command import confirm, for_each, warn
-from taskq.cli.tasks import undos
+from taskq.cli.tasks import redrive_advice, undos
 from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
@@ -42,6 +42,7 @@ from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.messages.actions import LEVEL, Action, SkipReason
 from taskq.messages.undos import has_rollback_mark
 from taskq.results import TaskState
+from taskq.workflows.shown.redrives import Advice
 
 INEXACT = "The number may be too low: an answer was lost, and its request was sent again."
 
@@ -94,6 +95,14 @@ class Selection(NamedTuple):
     only_dead: bool = False
 
 
+class Rewind(NamedTuple):
+    """The options of a redrive from a step."""
+
+    # The name of the first step to run again. Empty means the start of the workflow.
+    step: str
+    keep_keys: bool = False
+
+
 @dataclass
 class Outcome:
     """The result of applying a verb to the selected tasks."""
@@ -119,6 +128,8 @@ class Outcome:
     # A redriven workflow fails again if it has stored a step's error. This maps each such workflow
     # to the step that the user should pass to `--from` instead.
     redrive_from: dict[UUID, str] = field(default_factory=dict)
+    # For the workflows that need more than this redrive, what other redrives would repeat.
+    advice: dict[UUID, Advice] = field(default_factory=dict)
 
     def workflow_fields(self) -> dict[str, Any]:
         """Returns the non-empty fields about undos and redrives, for `--json`."""
@@ -130,9 +141,10 @@ class Outcome:
         return {name: value for name, value in fields.items() if value}
 
     def print_workflow_notes(self) -> None:
-        """Prints the content of `workflow_fields` as sentences on standard error."""
+        """Prints the content of `workflow_fields`, and the advice, on standard error."""
         undos.print_dropped(self.dropped_undos)
         undos.print_futile_redrives(self.redrive_from)
+        redrive_advice.print_all(self.advice)
         if self.due_undos:
             note(f"Not ended until a worker has run the undos: {undos.summary(self.due_undos)}.")
 
@@ -146,15 +158,13 @@ class Outcome:
         self.exact = self.exact and result.exact
 
 
-def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: bool) -> Outcome:
-    """Makes dead tasks ready again.
-
-    If `from_step` is given, workflows run again from that step. An empty name means from the start.
-    """
-    if from_step is not None:
-        return _redrive_from_step(client, tasks, from_step, yes=yes)
+def redrive(client: Client, tasks: Selection, rewind: Rewind | None, *, yes: bool) -> Outcome:
+    """Makes dead tasks ready again. With `rewind`, workflows run again from a step."""
+    if rewind is not None:
+        return _redrive_from_step(client, tasks, rewind, yes=yes)
     task_ids = tasks.task_ids
     workflows = _selected_workflows(client, REDRIVE, tasks)
+    advice = redrive_advice.read_all(client, workflows)
     if task_ids is not None and tasks.only_dead:
         outcome = _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
     else:
@@ -173,17 +183,30 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         # So report at most as many workflows as were redriven.
         if len(outcome.redrive_from) < outcome.done:
             outcome.redrive_from[workflow.id] = workflow.redrive_from
+    outcome.advice = {
+        task_id: found for task_id, found in advice.items() if _applies(found, task_id, outcome)
+    }
     return outcome
 
 
-def _redrive_from_step(client: Client, tasks: Selection, step: str, *, yes: bool) -> Outcome:
+def _applies(advice: Advice, task_id: UUID, outcome: Outcome) -> bool:
+    """Returns whether a workflow was redriven, or was refused because of undos.
+
+    A child that is left to its parent needs no advice of its own.
+    """
+    if task_id in outcome.errors:
+        return advice.follows_undos
+    return outcome.done > 0 and task_id not in outcome.skip_messages
+
+
+def _redrive_from_step(client: Client, tasks: Selection, rewind: Rewind, *, yes: bool) -> Outcome:
     listed: Mapping[UUID, FoundTask] = {}  # The tasks that a filter has selected, if there is one.
     task_ids = tasks.task_ids
     if task_ids is None:
         listed = _list_and_confirm(client, REDRIVE, tasks.where, yes=yes)
         task_ids = list(listed)
-    dropped = undos.dropped_by_redrive(client, task_ids, step)
-    outcome = _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, step, listed), count=1)
+    dropped = undos.dropped_by_redrive(client, task_ids, rewind.step)
+    outcome = _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, rewind, listed), count=1)
     outcome.dropped_undos = {
         task_id: names for task_id, names in dropped.items() if task_id not in outcome.errors
     }
@@ -192,6 +215,10 @@ def _redrive_from_step(client: Client, tasks: Selection, step: str, *, yes: bool
         are_all_skips_normal = outcome.skipped.keys() <= {*_DELIBERATE_SKIPS, SkipReason.CHANGED}
         if are_all_skips_normal:
             outcome.errors.clear()
+    # A refused redrive has changed nothing, so the other choices can still be read.
+    refused = undos.read_workflows(client, outcome.errors) if outcome.errors else []
+    undone = [workflow for workflow in refused if workflow.redrive_from]
+    outcome.advice = redrive_advice.read_all(client, undone)
     return outcome
 
 
@@ -203,7 +230,7 @@ def _selected_workflows(client: Client, verb: Verb, tasks: Selection) -> list[Ta
     return undos.read_workflows(client, task_ids)
 
 
-def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | None) -> Outcome:
+def redrive_listed(client: Client, task_ids: Sequence[UUID], rewind: Rewind | None) -> Outcome:
     """Redrives the tasks that `taskq dead redrive` has listed for `--all` or `--queue`.
 
     Two kinds of children are skipped without an error: children whose parent is also redriven, and
@@ -214,7 +241,7 @@ def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | No
     task_ids = [task_id for task_id in task_ids if task_id not in undone]
     parents = _parents(listed_children)
     _warn_of_children(client, parents)
-    outcome = redrive(client, Selection(task_ids, only_dead=True), from_step, yes=True)
+    outcome = redrive(client, Selection(task_ids, only_dead=True), rewind, yes=True)
     errors = outcome.errors
     redriven = set(task_ids) - errors.keys()
     # Discard the errors of the descendants of redriven workflows. The first pass handles the
@@ -227,6 +254,7 @@ def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | No
         outcome.selected -= len(children)
         for child in children:
             del errors[child]
+            outcome.advice.pop(child, None)
     if undone:
         outcome.skipped[SkipReason.UNDONE.value] = len(undone)
     return outcome
@@ -266,9 +294,9 @@ def _warn_of_children(client: Client, parents: Mapping[UUID, UUID]) -> None:
 
 
 def _redrive_from(
-    client: Client, step: str, listed: Mapping[UUID, FoundTask], task_ids: Sequence[UUID]
+    client: Client, rewind: Rewind, listed: Mapping[UUID, FoundTask], task_ids: Sequence[UUID]
 ) -> list[TaskqError | None]:
-    """Redrives a single workflow from `step`. Takes and returns one-item lists, for `_in_chunks`.
+    """Redrives a single workflow from a step. Takes and returns one-item lists, for `_in_chunks`.
 
     `listed` has each task's state from the time when a filter selected the task. The cluster would
     redrive a task even if it has changed since then, so this function checks for changes first.
@@ -291,7 +319,7 @@ def _redrive_from(
             ):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]
-        client.steps.redrive(task_id, from_step=step)
+        client.steps.redrive(task_id, from_step=rewind.step, keep_keys=rewind.keep_keys)
     except RequestRefused as error:
         if error.code not in _REASON_OF_CODE:
             raise

@@ -346,6 +346,11 @@ class _Outline:
         return entry
 
 
+def is_bookkeeping(step: StepStatus) -> bool:
+    """Returns whether a step only holds the key of an ask, or marks a signal as read or invalid."""
+    return step.name.endswith(_ASK_KEY) or _SIGNAL_STEP.search(step.name) is not None
+
+
 def _is_internal(step: StepStatus) -> bool:
     """Returns whether a step is bookkeeping that is never shown."""
     if step.kind == TIMER:

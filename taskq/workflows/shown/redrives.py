@@ -1,0 +1,251 @@
+"""Works out what redrives of a dead workflow would repeat, for the command line and the web UI.
+
+The stored steps do not say whether their work was reversed. So this module lists the choices with
+their consequences, and leaves the decision to the operator.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from taskq import levels
+from taskq.client.features.steps import StepStatus, TaskSteps, read_pages
+from taskq.client.views import TaskStatus, task_details
+from taskq.commands import DescribeTask
+from taskq.errors import NotFound
+from taskq.limits import KIB
+from taskq.messages.steps import INTERRUPTED_SUFFIX, SEPARATOR, ReadSteps
+from taskq.messages.undos import FINISHED_STATES, UndoEntry, decode_entry, serial_of
+from taskq.results import TaskState
+from taskq.workflows.runs.history import CHILD, GATHER, INTERRUPTION, OK, SIGNAL, STEP, UNTYPED_STEP
+from taskq.workflows.shown.outline import is_bookkeeping
+from taskq.workflows.shown.undos import is_undo_child
+
+# Sends a query, and returns its reply.
+Ask = Callable[[Any], Awaitable[Any]]
+
+_WORK_KINDS = frozenset({STEP, UNTYPED_STEP, CHILD, INTERRUPTION})
+# How many different names a list of steps shows.
+_NAME_COUNT_MAX = 8
+# How many generations of dead children are examined.
+_DEPTH_MAX = 3
+# This many bytes hold the last entry of an undo log, which names at most two steps.
+_ENTRY_SIZE_MAX = 8 * KIB
+
+
+class RedriveChoice(NamedTuple):
+    """A redrive from a step."""
+
+    task_id: UUID
+    step: str
+    keeps_keys: bool
+    # Completes a sentence whose subject is the redrive.
+    consequences: str
+
+
+class Advice(NamedTuple):
+    """What an operator should know before redriving a dead workflow."""
+
+    # Why a plain redrive is likely to fail again. Empty if the status says so, in `redrive_from`.
+    warning: str
+    choices: list[RedriveChoice]
+    # Whether the choices are those of a workflow that has run its undos.
+    follows_undos: bool = False
+
+
+class StoredWork:
+    """The steps and children of a workflow, in the order of their creation."""
+
+    def __init__(self, task: TaskSteps) -> None:
+        self.task = task
+        self._gathers = {step.name for step in task.steps if step.kind == GATHER}
+        self._with_undos = [
+            step for step in task.steps if step.kind in _WORK_KINDS and not is_bookkeeping(step)
+        ]
+        self.steps = [step for step in self._with_undos if not is_undo_child(step)]
+
+    def position_of(self, name: str) -> int:
+        """Returns the number of the first step that a redrive from `name` drops, or else 0."""
+        prefix = name + SEPARATOR
+        parts = (step for step in self.task.steps if (step.name + SEPARATOR).startswith(prefix))
+        return min((part.made for part in parts if part.kind != SIGNAL), default=0)
+
+    def failures_from(self, name: str) -> list[StepStatus]:
+        """Returns the failed work that a redrive from a step repeats."""
+        first = self.position_of(name)
+        return [step for step in self.steps if step.made >= first and _has_failed(step)]
+
+    def consequences(self, name: str) -> str:
+        """Describes a redrive from a step, in words that begin with "repeats"."""
+        first = self.position_of(name)
+        finished = [step for step in self.steps if not _has_failed(step) and step.outcome]
+        repeated = self._listed(step for step in finished if step.made >= first)
+        kept = self._listed(step for step in finished if step.made < first)
+        text = f"repeats finished work: {repeated or 'nothing'}. It keeps: {kept or 'nothing'}."
+        workflows = self._listed(step for step in self.failures_from(name) if step.child_has_steps)
+        if workflows:
+            text += f" These failed child workflows repeat all their steps: {workflows}."
+        earlier = (step for step in self.steps if step.made < first and not step.dropped)
+        errors = self._listed(step for step in earlier if _has_failed(step))
+        if errors:
+            text += f" These steps raise their stored errors again: {errors}."
+        return text
+
+    def after(self, failure: StepStatus) -> str:
+        """Lists the work, including undos, that has ended after a failure."""
+        return self._listed(step for step in self._with_undos if step.number > failure.number)
+
+    def _listed(self, steps: Iterable[StepStatus]) -> str:
+        """Returns a text such as "charge, mail (5 times)"."""
+        counts = Counter(map(self._title_of, steps))
+        titles = [
+            name if count == 1 else f"{name} ({count:,} times)" for name, count in counts.items()
+        ]
+        text = ", ".join(titles[:_NAME_COUNT_MAX])
+        omitted_count = len(titles) - _NAME_COUNT_MAX
+        return f"{text} and {omitted_count:,} more" if omitted_count > 0 else text
+
+    def _title_of(self, step: StepStatus) -> str:
+        """Returns the name that the workflow's code has given to a step."""
+        if is_undo_child(step):
+            return f"undo {step.child_name}"
+        owner = step.name.rpartition(SEPARATOR)[0]
+        name = owner if owner in self._gathers else _name_of(step)
+        stem, _, number = name.rpartition(" #")
+        return stem if stem and number.isdigit() else name
+
+
+async def read_work(ask: Ask, task_id: UUID) -> StoredWork:
+    """Reads the steps of a workflow, without their values."""
+    return StoredWork(await read_pages(ask, ReadSteps(task_id.bytes, value_size_max=0)))
+
+
+async def read_advice(ask: Ask, status: TaskStatus, level: int, depth: int = 0) -> Advice | None:
+    """Returns the advice for a workflow, or None if a plain redrive is all that it needs.
+
+    `level` is the cluster's feature level. Raises NotFound if the task no longer exists.
+    """
+    if not may_need_advice(status):
+        return None
+    work = await read_work(ask, status.id)
+    can_keep_keys = level >= levels.KEPT_KEYS
+    entries = [step for step in work.task.steps if serial_of(step.kind, step.name)]
+    if entries and entries[-1].kind in FINISHED_STATES:
+        entry = await _read_entry(ask, status.id, entries[-1])
+        choices = _choices_after_undos(work, status.redrive_from, entry, can_keep_keys)
+        return Advice("", choices, follows_undos=True)
+    if status.redrive_from:
+        return Advice("", _choices(work, [status.redrive_from], can_keep_keys))
+    dropped = [step for step in work.task.steps if step.dropped]
+    if not dropped:
+        return _advice_without_failure(work, can_keep_keys)
+    for step in dropped[:_NAME_COUNT_MAX]:
+        if depth < _DEPTH_MAX and step.child_has_steps and step.child_state is TaskState.DEAD:
+            advice = await _advice_for_parent(ask, work, step, level, depth)
+            if advice is not None:
+                return advice
+    return None
+
+
+def may_need_advice(status: TaskStatus) -> bool:
+    """Returns False if a workflow's status shows that it needs no advice."""
+    if status.state is TaskState.CANCELLED:
+        return bool(status.redrive_from and status.terms.get("keep_args"))
+    # After a crash or a timeout, the step that was running has no result, and so runs again.
+    has_raised = bool(status.attempts) and status.attempts[-1].outcome == "failed"
+    return status.state is TaskState.DEAD and (has_raised or bool(status.redrive_from))
+
+
+async def _read_entry(ask: Ask, task_id: UUID, entry: StepStatus) -> UndoEntry:
+    """Reads an entry of the undo log. The result is empty if the task hides its values."""
+    page = await ask(ReadSteps(task_id.bytes, entry.number - 1, 1, _ENTRY_SIZE_MAX))
+    values = [step.value for step in page.steps if step.name == entry.name]
+    return decode_entry(values[0] if values else None)
+
+
+def _choices_after_undos(
+    work: StoredWork, earliest: str, entry: UndoEntry, can_keep_keys: bool
+) -> list[RedriveChoice]:
+    """Returns the earliest and the latest allowed redrive, and one from a failure between them."""
+    if not earliest:
+        return []
+    latest = entry.redrive_limit or earliest
+    failures = work.failures_from(earliest)[:1]
+    between = [_name_of(step) for step in failures if step.made < work.position_of(latest)]
+    # Only the earliest step is certain to repeat all that an undo has reversed. Without such undos,
+    # begin with the redrive that repeats least.
+    steps = [earliest, *between, latest]
+    if entry.has_run_only_always:
+        steps.reverse()
+    choices = _choices(work, steps, can_keep_keys and entry.has_run_only_always)
+    caution = " Use it only if no undo has reversed the work that it keeps."
+    return [
+        choice._replace(consequences=choice.consequences + caution)
+        if choice.step != earliest and not choice.keeps_keys
+        else choice
+        for choice in choices
+    ]
+
+
+def _advice_without_failure(work: StoredWork, can_keep_keys: bool) -> Advice:
+    """Returns the advice for a workflow whose redrive would repeat nothing."""
+    warning = (
+        "A plain redrive repeats no step, so the workflow fails again, unless its code has changed"
+        " or the cause lay outside its steps. If the cause is a stored result, redrive it with"
+        " --from that step."
+    )
+    ended = [step for step in work.steps if step.outcome]
+    failed = [step for step in ended if _has_failed(step)]
+    steps = [_name_of(step) for step in (*ended[-1:], *failed[-1:])]
+    return Advice(warning, _choices(work, steps, can_keep_keys))
+
+
+async def _advice_for_parent(
+    ask: Ask, work: StoredWork, step: StepStatus, level: int, depth: int
+) -> Advice | None:
+    """Returns the advice for a workflow whose dead child needs more than a plain redrive."""
+    assert step.child_id is not None, "a dead child has an id"
+    try:
+        child = task_details(await ask(DescribeTask(step.child_id.bytes)))
+        advice = await read_advice(ask, child, level, depth + 1)
+    except NotFound:
+        return None
+    if advice is None:
+        return None
+    subject = f"A plain redrive is likely to fail again at the child {step.name!r} ({child.id})"
+    if advice.follows_undos:
+        remedy = "First redrive the workflow that has run them from a step, and then this one."
+        return advice._replace(warning=f"{subject}, because undos have run. {remedy}")
+    warning = f"{subject}, which keeps its stored results and errors."
+    return Advice(warning, _choices(work, [step.name], level >= levels.KEPT_KEYS))
+
+
+def _choices(work: StoredWork, steps: list[str], can_keep_keys: bool) -> list[RedriveChoice]:
+    """Returns a redrive from each step, and one that keeps the keys of the first failure."""
+    task_id = work.task.id
+    choices = [
+        RedriveChoice(task_id, step, keeps_keys=False, consequences=work.consequences(step))
+        for step in dict.fromkeys(steps)
+    ]
+    failures = work.failures_from(min(steps, key=work.position_of)) if steps else []
+    if failures and can_keep_keys:
+        step = _name_of(failures[0])
+        text = (
+            f"{work.consequences(step)} The repeated steps keep their idempotency keys, so use it"
+            " only if nothing has reversed these steps. After the failure, these steps ran:"
+            f" {work.after(failures[0]) or 'none'}."
+        )
+        choices.append(RedriveChoice(task_id, step, keeps_keys=True, consequences=text))
+    return choices
+
+
+def _has_failed(step: StepStatus) -> bool:
+    return step.kind == INTERRUPTION or step.outcome not in ("", OK)
+
+
+def _name_of(step: StepStatus) -> str:
+    """Returns the name with which a redrive begins at this work."""
+    return step.name.removesuffix(INTERRUPTED_SUFFIX)
