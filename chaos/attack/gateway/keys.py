@@ -150,6 +150,7 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         "signal": {**of_task, "name": "approved", "key": "click"},
         "run_again": {**of_task, "kwargs": "{}", "key": "click"},
         "redrive_from": {"task_id": task_id},
+        "redrive_keeping_keys": {"task_id": task_id},
         **dict.fromkeys(("pause_schedule", "resume_schedule", "trigger_schedule"), named),
         **dict.fromkeys(("block", "unblock"), named),
         "put_limit": {**named, "concurrency": 1},

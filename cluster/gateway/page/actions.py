@@ -53,7 +53,7 @@ from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.roles import may_send
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
-from taskq.messages.steps import RedriveFrom, Signal
+from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys, Signal
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import TaskState
 
@@ -245,6 +245,7 @@ ACTIONS: dict[str, Action] = {
     "signal": signal,
     "run_again": run_again,
     "redrive_from": _command_action(RedriveFrom),
+    "redrive_keeping_keys": _command_action(RedriveKeepingKeys),
     "pause_schedule": _command_action(PauseSchedule),
     "resume_schedule": _command_action(ResumeSchedule),
     "trigger_schedule": trigger_schedule,

@@ -18,6 +18,7 @@ from uuid import UUID
 from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, cursor_of, cursor_text, number_of
 from cluster.gateway.page.failures import count_group
+from cluster.gateway.page.redrives import consequences
 from cluster.gateway.page.rows import described_row, search_row, why_text
 from cluster.gateway.page.survey import Survey
 from cluster.gateway.rest.fields import fields_of
@@ -81,7 +82,12 @@ def _progress(page: SearchPage | CountPage) -> dict[str, object]:
     }
 
 
-SCANS: dict[str, Scan] = {"tasks": tasks, "count": count, "group": count_group}
+SCANS: dict[str, Scan] = {
+    "tasks": tasks,
+    "count": count,
+    "group": count_group,
+    "redrive": consequences,
+}
 
 
 def filter_from(params: Mapping[str, Any]) -> Filter:

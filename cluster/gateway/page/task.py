@@ -19,6 +19,7 @@ from uuid import UUID
 
 from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, id_of, page_of
 from cluster.gateway.page.functions import again_form, shown_function
+from cluster.gateway.page.redrives import advice
 from cluster.gateway.page.rows import brief, error_line, wall_ms_of, why_text
 from cluster.gateway.page.survey import Survey, level_of
 from cluster.gateway.rest.fields import shown_terms
@@ -75,7 +76,7 @@ OPEN_COUNT = 5
 _OTHER_ATTEMPTS = 0
 
 
-async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, object]:
+async def task(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns the view of the task with the parameter `id`.
 
     With the parameter `whole`, the arguments and the result are shown in full.
@@ -126,6 +127,7 @@ async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, objec
     return {
         "task": document,
         "workflow": steps,
+        "redrives": await advice(asker, details, survey.status.level),
         "function": shown_function(function) if function else None,
         "again": await again_form(function, details) if function else None,
         "now": details.wall_ms,

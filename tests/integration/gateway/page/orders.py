@@ -61,7 +61,16 @@ def orders(app: taskq.App) -> SimpleNamespace:
         taskq.step("label", print_label, number)
         return parcel
 
-    found = {"order": order, "mail": mail, **_others(app, mail)}
+    @app.workflow(name="shop.sample", max_retries=0)
+    def sample(number: int) -> str:
+        taskq.step("charge", charge_card, number)
+        try:
+            return taskq.step("label", print_label, number)
+        except taskq.StepFailed:
+            taskq.now("mark as failed")
+            raise
+
+    found = {"order": order, "sample": sample, "mail": mail, **_others(app, mail)}
     return SimpleNamespace(**found, charges=charges, broken=broken)
 
 

@@ -6,6 +6,7 @@ import pytest
 
 import taskq
 from cluster.gateway.page.actions import ACTIONS
+from cluster.gateway.page.search import SCANS
 from cluster.gateway.rest.dead_letters import end_of_dead, next_dead
 from cluster.gateway.rest.documents import write_reply
 from taskq.messages.steps import ReadSteps
@@ -64,3 +65,38 @@ def test_events_continue_after_a_workflow_has_died_with_undos(shop):
         shop.play(handle)
         tasks, place = asking(shop, lambda client, after=place: next_dead(node(client), after))
         assert [task.task_id for task in tasks] == [handle.id.bytes]
+
+
+def dead_mailing(shop):
+    @shop.app.workflow(max_retries=0)
+    def mailing():
+        taskq.undo(shop.do.spec("tidy"), always=True)
+        for name in ("mail", "report"):
+            taskq.step(name, shop.call, name)
+
+    shop.broken = {"report"}
+    handle = mailing.submit()
+    shop.play(handle)
+    shop.broken = set()
+    return handle
+
+
+def test_a_dead_workflow_lists_its_redrives_and_can_keep_its_keys(shop):
+    handle = dead_mailing(shop)
+    task_view = asking(shop, lambda client: view(client, "task", id=str(handle.id)))
+    choices = task_view["redrives"]["choices"]
+    options = [(choice["step"], choice["keeps_keys"]) for choice in choices]
+    assert options == [("report", False), ("mail", False), ("report", True)]
+    assert choices[1]["consequences"] == "repeats finished work: mail. It keeps: nothing."
+
+    asked = {"task_id": choices[2]["task_id"], "step": choices[2]["step"]}
+    asking(shop, lambda client: ACTIONS["redrive_keeping_keys"](asker_of(client), asked))
+    assert shop.play(handle) == "COMPLETED: mail tidy report tidy"
+    assert len(shop.keys_of("report")) == 1
+    assert asking(shop, lambda client: view(client, "task", id=str(handle.id)))["redrives"] is None
+
+
+def test_the_dialog_of_a_step_gets_the_consequences_of_its_redrive(shop):
+    asked = {"id": str(dead_mailing(shop).id), "step": "report"}
+    answer = asking(shop, lambda client: SCANS["redrive"](asker_of(client), asked))
+    assert answer == {"consequences": "repeats finished work: nothing. It keeps: mail."}

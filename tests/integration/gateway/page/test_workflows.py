@@ -162,6 +162,24 @@ def test_without_a_barrier_and_with_the_buttons_of_the_role(
             assert (page.locator("main button").count() > 0) is (key == "boss")
 
 
+def test_a_listed_redrive_keeps_the_keys(browser: Browser, site: SimpleNamespace) -> None:
+    site.broken.add(40)
+    handle = site.sample.submit(40)
+    with looking(browser, f"{site.office.url}#/tasks/{at_rest(handle, 'its end')}") as page:
+        log_in(page, "boss")
+        page.get_by_text("only if nothing has reversed these steps").wait_for()
+        page.get_by_role("button", name="Run again from here: charge").click()
+        page.get_by_text("it repeats finished work: charge, mark as failed.").wait_for()
+        page.keyboard.press("Escape")
+        page.get_by_role("button", name="From label, with the old keys").click()
+        site.broken.discard(40)
+        confirm(page, "Run again")
+        page.get_by_text("from submission to completion").wait_for()
+    (line,) = site.office.audited("RedriveKeepingKeys")
+    assert line["step"] == "label"
+    assert site.charges.count(40) == 1
+
+
 def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> None:
     task = f"tasks/{at_rest(site.order.options(hide_args=True).submit(3), 'signal')}"
     assert ask(site, "boss", "GET", task).json()["suspended"] is True

@@ -1,7 +1,7 @@
 // The steps of a workflow on a time line, and what can be done to them.
 
 import { at, taskAt } from "./address.js";
-import { act, newKey } from "./ask.js";
+import { act, newKey, scan } from "./ask.js";
 import { h, own } from "./dom.js";
 import { empty, link, note, numbered, table } from "./pieces.js";
 import { count, duration, ENDED, growth, lookOf, moment, short, size, STATES, stateCounts } from "./words.js";
@@ -31,12 +31,40 @@ export function signalButton(page, task, awaited) {
   return h("button", { key: "signal", id: "signal", type: "button", class: awaited.length > 0 && "main", onclick }, "Send signal");
 }
 
-export function againButton(page, task, { name, step }, { isMain = false } = {}) {
-  const text = "This step and all that began after it are dropped, and run again. This does not undo what they have done. Their open children are cancelled; signals are kept.";
-  const onclick = () => page.confirm({ title: `Run again from ${own(name)}?`, text, yes: "Run again", danger: true }, async () => {
-    await act("redrive_from", { task_id: task.id, step });
+const DROPS = "This step and all that began after it are dropped, and run again. This does not undo what they have done. Their open children are cancelled; signals are kept.";
+
+// Asks before a redrive from a step. `question` has the dialog's text, or a `prepare` that fetches it.
+function confirmRedrive(page, { taskId, name, step, keepsKeys = false }, question) {
+  const title = `Run again from ${own(name)}${keepsKeys ? ", with the old keys" : ""}?`;
+  page.confirm({ title, yes: "Run again", danger: true, ...question }, async () => {
+    await act(keepsKeys ? "redrive_keeping_keys" : "redrive_from", { task_id: taskId, step });
     return `The workflow runs again from ${own(name)}.`;
   });
+}
+
+// Lists the redrives from a step that a dead workflow may need, each with what it repeats.
+export function redriveChoices(page, task, { warning, choices }) {
+  const item = ({ task_id: taskId, step, keeps_keys: keepsKeys, consequences }) => {
+    const label = `From ${short(step, 40)}, with ${keepsKeys ? "the old" : "new"} keys`;
+    const text = `It ${own(consequences)}`;
+    const onclick = () => confirmRedrive(page, { taskId, name: step, step, keepsKeys }, { text: `${DROPS} ${text}` });
+    return h("li", { key: `${keepsKeys} ${step}` },
+      page.may("act") ? h("button", { type: "button", onclick }, label) : h("b", {}, label), " ",
+      taskId !== task.id && ["In ", link(taskAt(taskId), "the child workflow"), ". "],
+      text);
+  };
+  return h("section", { key: "redrives" },
+    h("h2", {}, "Ways to run it again"),
+    warning && h("p", { class: "notice warn" }, own(warning)),
+    h("ul", { class: "redrives" }, choices.map(item)));
+}
+
+export function againButton(page, task, { name, step }, { isMain = false } = {}) {
+  const prepare = async () => {
+    const { consequences } = await scan("redrive", { id: task.id, step });
+    return { text: `${DROPS} With new idempotency keys, it ${own(consequences)}` };
+  };
+  const onclick = () => confirmRedrive(page, { taskId: task.id, name, step }, { text: DROPS, prepare });
   if (isMain) return h("button", { key: "again from", type: "button", class: "main", onclick }, "Run again from ", short(name, 40));
   return h("button", { type: "button", "aria-label": `Run again from here: ${own(name)}`, onclick }, "Run again from here");
 }

@@ -9,7 +9,7 @@ import { definition, runAgainButton } from "../parts/functions.js";
 import { graph } from "../parts/graph.js";
 import { Output, outputSection } from "../parts/output.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
-import { againButton, signalButton, timeline } from "../parts/steps.js";
+import { againButton, redriveChoices, signalButton, timeline } from "../parts/steps.js";
 import { tagList } from "../parts/task_table.js";
 import { argumentText, count, duration, ENDED, growth, moment, printed, short, size, STATES, taskName, taskPill, upper } from "../parts/words.js";
 
@@ -177,6 +177,7 @@ export const task = {
     return [
       summary(one),
       undoNotice(one),
+      page.data.redrives && redriveChoices(page, one, page.data.redrives),
       one.cancel_note && !one.why && h("p", { key: "spared", class: "notice warn" }, own(one.cancel_note)),
       one.unread_signals > 0 && h("p", { key: "unread", class: "notice warn" }, `It has ended with ${count(one.unread_signals)} unread ${one.unread_signals === 1 ? "signal" : "signals"}.`),
       one.parent && h("p", { key: "parent", class: "soft" }, "This task is a step of ", link(taskAt(one.parent), "a workflow"), "."),

@@ -1,0 +1,31 @@
+"""Tells the web UI what redrives of a workflow from a step would repeat."""
+
+from __future__ import annotations
+
+from functools import partial
+from uuid import UUID
+
+from cluster.gateway.page.asking import Asker, Params, id_of
+from taskq.client.views import task_details
+from taskq.results import TaskDetails
+from taskq.workflows.shown.redrives import may_need_advice, read_advice, read_work
+
+
+async def advice(asker: Asker, details: TaskDetails, level: int) -> dict[str, object] | None:
+    """Returns the choices for a workflow that needs more than a plain redrive, or None."""
+    status = task_details(details)
+    if not (status.has_steps and may_need_advice(status)):
+        return None
+    # The attempt and the time of its end identify one death of the task.
+    cache_key = "redrives", status.id, status.attempt, status.ended_at
+    found = await asker.cached(cache_key, partial(read_advice, asker.ask, status, level))
+    if found is None:
+        return None
+    choices = [choice._asdict() | {"task_id": str(choice.task_id)} for choice in found.choices]
+    return {"warning": found.warning, "choices": choices}
+
+
+async def consequences(asker: Asker, params: Params) -> dict[str, object]:
+    """Describes a redrive of the workflow `id` from `step`."""
+    work = await read_work(asker.ask, UUID(bytes=id_of(params.get("id", ""))))
+    return {"consequences": work.consequences(params.get("step", ""))}
