@@ -37,7 +37,7 @@ def begun_by(version, programs, folder):
     return [Saved.from_json(one) for one in json.loads(output)]
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
 def test_no_finished_step_runs_again(version, tmp_path):
     """A release has stored no order of its timers, so that may differ."""
     programs = [generate(seed, "timers") for seed in range(8)]

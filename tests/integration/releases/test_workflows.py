@@ -57,6 +57,7 @@ ENDS_IF_BEGUN_BY = {
     },
 }
 ENDS_IF_BEGUN_BY["0.4.0"] = ENDS_IF_BEGUN_BY["new"]
+ENDS_IF_BEGUN_BY["0.5.0"] = ENDS_IF_BEGUN_BY["new"]
 
 
 @pytest.fixture(scope="module")
@@ -66,6 +67,7 @@ def versions(tmp_path_factory):
         return {
             "old": environment(RELEASE.unpack(tmp_path_factory.mktemp("release"))),
             "0.4.0": environment(RELEASES["0.4.0"].unpack(tmp_path_factory.mktemp("release"))),
+            "0.5.0": environment(RELEASES["0.5.0"].unpack(tmp_path_factory.mktemp("release"))),
             "new": {},
         }
     except NoHistory as error:
@@ -147,6 +149,7 @@ class Site:
     [
         ("old", LEVEL_MAX, "new"),
         ("0.4.0", LEVEL_MAX, "new"),
+        ("0.5.0", LEVEL_MAX, "new"),
         ("old", RELEASE.level, "new"),
         ("old", LEVEL_MAX, "old and new"),
         ("new", LEVEL_MAX, "old"),
@@ -252,3 +255,58 @@ def test_undos_and_repeated_names_need_level_5_and_a_new_worker(tmp_path, monkey
         worker.terminate()
         site.work("new")
         assert order.result(timeout=30) == "refunded"
+
+
+SHIELDED_PROGRAM = """
+import pathlib
+import taskq
+
+app = taskq.App(queue="shop")
+go = taskq.Signal("go")
+
+def record(effect):
+    with open("effects", "a") as file:
+        file.write(f"order {effect}\\n")
+
+refund = app.task(name="refund")(lambda: record("refund"))
+
+@app.workflow(name="order", max_retries=0)
+def order():
+    taskq.step("mail", record, "mail")
+    with taskq.shield():
+        taskq.step("charge", record, "charge")
+        taskq.undo(refund.spec())
+    go.wait()
+    taskq.step("ship", lambda: record(pathlib.Path("parcel").read_text()))
+"""
+
+
+@pytest.mark.parametrize(("begins", "ends"), [("new", "new"), ("0.5.0", "new"), ("new", "0.5.0")])
+def test_an_undo_in_a_shield_works_on_a_node_of_0_5(tmp_path, monkeypatch, versions, begins, ends):
+    with ExitStack() as stack:
+        site = Site(tmp_path, versions, stack, "0.5.0")
+        site.queues = []
+        (tmp_path / "flows.py").write_text(SHIELDED_PROGRAM)
+        monkeypatch.setenv("TASKQ_URL", site.node.url)
+        program = runpy.run_path(str(tmp_path / "flows.py"))
+        stack.enter_context(program["app"])
+        worker = site.work(begins)
+        order = program["order"].submit()
+        until(lambda: order.status().suspended, within_secs=30)
+        assert order.status().redrive_from == ""
+        worker.terminate()
+        worker.wait(30)
+
+        site.work(ends)
+        program["go"].send(order)
+        until(lambda: order.status().finished, within_secs=30)
+        (tmp_path / "parcel").write_text("ship")
+        if begins == ends:
+            with pytest.raises(taskq.RequestRefused, match="up to charge"):
+                site.client.steps.redrive(order.id, from_step="go")
+        with pytest.raises(taskq.TaskqError, match="taskq cluster upgrade"):
+            site.client.steps.redrive(order.id, from_step="charge", keep_keys=True)
+        site.client.steps.redrive(order.id, from_step="charge")
+        order.result(timeout=30)
+        effects = [effect for (effect,) in site.effects()["order"]]
+        assert effects == ["mail", "charge", "refund", "charge", "ship"]
