@@ -367,7 +367,7 @@ def _undos(row: Row) -> tuple[str, str]:
     return (
         f"{row['seeds']:,} programs with declared undos: {counts['kill']:,} crashes,"
         f" {counts['cancel']:,} cancellations, {counts['bug']:,} bad deploys,"
-        f" {counts['resume'] + counts['redrive']:,} redrives",
+        f" {counts['resume'] + counts['redrive']:,} redrives{_with_old_keys(counts['old keys'])}",
         f"{counts['undo']:,} undos and {counts['ship']:,} irreversible steps ran",
     )
 
@@ -377,10 +377,15 @@ def _orders(row: Row) -> tuple[str, str]:
     return (
         f"{row['orders']:,} orders: {counts['leader kills']} leaders and"
         f" {counts['worker kills']} workers killed, {counts['cancellations']} cancellations,"
-        f" a bad deploy, {counts['redrives']} redrives",
+        f" a bad deploy, {counts['redrives']} redrives"
+        f"{_with_old_keys(counts['redrives with the old keys'])}",
         f"{counts['shipped']} shipped and paid, {counts['not shipped']} refunded or never charged;"
         f" {counts['repeated requests']} requests repeated with the same key",
     )
+
+
+def _with_old_keys(redrive_count: int) -> str:
+    return f" ({redrive_count:,} with `--keep-keys`)" if redrive_count else ""
 
 
 def _attacks(row: Row) -> tuple[str, str]:

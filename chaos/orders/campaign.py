@@ -6,9 +6,9 @@ import asyncio
 import json
 import os
 import subprocess
-import sys
 import time
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +19,7 @@ import taskq
 from chaos.live.alike import on_disk
 from chaos.live.cluster import LiveCluster
 from chaos.orders import ledger, shop
+from chaos.orders.advice import TASKQ, AdvisedRedrive, redrive_plainly
 from chaos.stamp import ROOT
 
 WAVE_SIZE = 50
@@ -78,7 +79,7 @@ class _Workers:
             self.start()
 
     def start(self) -> None:
-        command = [str(Path(sys.executable).with_name("taskq")), "worker", f"{shop.__name__}:app"]
+        command = [TASKQ, "worker", f"{shop.__name__}:app"]
         command += ["--executor", "thread", "--concurrency", "4", "--lease", "3s"]
         with self._log.open("ab") as log:
             process = subprocess.Popen(
@@ -117,7 +118,7 @@ class _Campaign:
         self._random = Random(run.seed)
         self._workflows = [
             app.workflow(name=name, queue=shop.QUEUE, max_retries=1, backoff=0.1)(_signature)
-            for name in (shop.order.name, shop.async_order.name)
+            for name in (workflow.name for workflow in shop.WORKFLOWS)
         ]
         # The workflows' ids, by order number.
         self._ids: dict[int, UUID] = {}
@@ -147,12 +148,15 @@ class _Campaign:
         """Acts as the customer of one order."""
         random = Random(f"{self._run.seed} {number}")
         (decision,) = random.choices(list(DECISIONS), list(DECISIONS.values()))
-        for action in ("ship", "refund"):
+        workflow = random.choice(self._workflows)
+        # The other workflows would die before the customer's decision, and refuse its signal.
+        may_lose_answer = workflow.name == shop.marked_order.name
+        for action in ("ship", "refund", "answer") if may_lose_answer else ("ship", "refund"):
             if random.random() < 0.15:
                 shop.outage_file(self._run.home, action, number).touch()
         approval_secs = 1 if decision == "ignore" else None
         await asyncio.sleep(random.uniform(0, 2))
-        handle = await random.choice(self._workflows).submit_async(number, approval_secs)
+        handle = await workflow.submit_async(number, approval_secs)
         self._ids[number] = handle.id
         if decision == "approve":
             self._must_ship.add(number)
@@ -191,7 +195,7 @@ class _Campaign:
     async def _status(self, number: int) -> taskq.TaskStatus:
         return await self._client.status(self._ids[number])
 
-    async def _settle(self, numbers: range) -> None:
+    async def _settle(self, numbers: Iterable[int]) -> None:
         """Waits until these orders have ended or died. Raises Stuck."""
         deadline = time.monotonic() + SETTLE_SECS
         for number in numbers:
@@ -215,18 +219,31 @@ class _Campaign:
         await self._settle(numbers)
 
     async def _redrive(self, numbers: range) -> None:
-        """Ends the outages, and redrives the dead orders: from a step if taskq requires it."""
+        """Ends the outages, and redrives the dead orders as the command line advises."""
         for outage in self._run.home.glob("*.outage"):
             outage.unlink()
-        for number in numbers:
-            status = await self._status(number)
-            if status.state is not taskq.TaskState.DEAD:
-                continue
-            (refusal,) = await self._client.redrive([status.id])
-            self._run.counts["redrives"] += 1
-            if refusal is not None:
-                await self._client.steps.redrive(status.id, from_step=status.redrive_from)
-                self._run.counts["redrives from a step"] += 1
+        dead = {self._ids[number]: number for number in numbers if await self._is_dead(number)}
+        advice = await redrive_plainly(self._cluster.url, list(dead))
+        self._run.counts["redrives"] += len(dead)
+        for task_id, choices in advice.items():
+            await self._follow(dead[task_id], choices)
+
+    async def _is_dead(self, number: int) -> bool:
+        return (await self._status(number)).state is taskq.TaskState.DEAD
+
+    async def _follow(self, number: int, choices: set[AdvisedRedrive]) -> None:
+        """Redrives an order from one of the advised steps, if its plain redrive does not help."""
+        await self._settle([number])
+        if not await self._is_dead(number):
+            return
+        # The shop refunds only in undos, and a charge that has failed may have had its effect.
+        with_old_keys = [choice for choice in choices if choice.keep_keys]
+        step, keep_keys = self._random.choice(sorted(with_old_keys or choices))
+        is_earliest = step == (await self._status(number)).redrive_from
+        await self._client.steps.redrive(self._ids[number], from_step=step, keep_keys=keep_keys)
+        self._run.counts["redrives from a step"] += 1
+        self._run.counts["redrives from a later step"] += not is_earliest
+        self._run.counts["redrives with the old keys"] += keep_keys
 
     async def _judge(self) -> None:
         run = self._run

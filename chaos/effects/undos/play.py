@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from random import Random
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -17,7 +18,10 @@ from chaos.effects.play import LEASE_SECS, PAUSE_SECS, PAUSES_MAX, in_thread
 from chaos.effects.programs import Event
 from chaos.effects.shop import Declined
 from chaos.effects.undos.programs import ROOT, Program
+from taskq.cli.tasks import redrive_advice
+from taskq.functions.context import state_of
 from taskq.testing import Broker
+from taskq.workflows.shown.redrives import RedriveChoice
 
 # No schedule has enough kills to exhaust a task's lease expiries.
 SETTINGS = {"lease_ms": LEASE_SECS * 1000, "max_lease_expiries": 10}
@@ -35,11 +39,14 @@ class Line(NamedTuple):
     | dead | the operator has found the workflow dead | its error |
     | settled | its status then named no undo | |
     | resume, redrive | it was redriven with undos pending, or without | |
+    | advised | the redrive began at a step that was advised | the step |
+    | old keys | the redrive kept the idempotency keys | the step |
     | cancel, kill, bug, deploy, worker, outage, flake | a fault | its place |
     """
 
     kind: str
-    # The workflow, as a path such as "/order.0/part3.1". Each task has its own.
+    # The workflow, as a path such as "/order.0/part3.1". Each task has its own, unless it
+    # replaces a task with the same idempotency key.
     owner: str = ""
     item: str = ""
     detail: str = ""
@@ -85,6 +92,8 @@ class _Player:
         self._broker = stack.enter_context(Broker(settings=SETTINGS))
         self._client = self._broker.client()
         self._owners: dict[UUID, str] = {}
+        # The latest child workflow with each idempotency key.
+        self._children_by_key: dict[UUID, UUID] = {}
         # The tokens of killed runs. What they still do has no effect.
         self._lost: set[int] = set()
         # The calls that fail and the points that have a bug, until the operator fixes them.
@@ -97,6 +106,7 @@ class _Player:
         self._has_second_worker = False
         self._may_cancel_dead = program.cancels_dead
         self._redrives_left = program.redrive_count
+        self._operator = Random(program.operator_seed)
         module = self._load()
         self._app: taskq.App = module["app"]
         self._id: UUID = module[ROOT].submit().id
@@ -148,11 +158,19 @@ class _Player:
     def enter(self) -> str:
         """Returns the owner's name for the running workflow."""
         run = taskq.current_task()
-        if run.id not in self._owners:
+        if run.id in self._owners:
+            return self._owners[run.id]
+        key = state_of(run).idempotency_key
+        replaced_id = self._children_by_key.get(key)
+        if replaced_id is None:
             parent = self._client.status(run.id).parent
             assert parent is not None
-            self._owners[run.id] = f"{self._owners[parent]}/{run.name}.{len(self._owners)}"
-        return self._owners[run.id]
+            owner = f"{self._owners[parent]}/{run.name}.{len(self._owners)}"
+        else:
+            owner = self._owners.pop(replaced_id)
+        self._children_by_key[key] = run.id
+        self._owners[run.id] = owner
+        return owner
 
     def reach(self, owner: str, point: str) -> None:
         """Injects the faults for a point between two statements."""
@@ -253,7 +271,7 @@ class _Player:
             self._trace.append(Line("settled", owner))
             if task_id != self._id or not self._redrives_left:
                 return False
-            self._redrive_order(status.redrive_from)
+            self._redrive_order(status)
         elif self._may_cancel_dead:
             self._may_cancel_dead = False
             self._cancel(task_id, "dead")
@@ -263,13 +281,61 @@ class _Player:
             self._client.redrive([task_id])
         return True
 
-    def _redrive_order(self, from_step: str) -> None:
-        """Tries a plain redrive, which must be refused if it is unsafe."""
+    def _redrive_order(self, status: taskq.TaskStatus) -> None:
+        """Redrives the order with its old keys, plainly, or from one of the advised steps.
+
+        The first two are tried even if they are not advised. They must be refused if unsafe.
+        """
         self._redrives_left -= 1
         self._broken.clear()
         self._undeclared.clear()
+        owner = self._owners[self._id]
+        self._trace.append(Line("redrive", owner))
+        advice = redrive_advice.read_all(self._client, [status]).get(self._id)
+        choices = [] if advice is None else advice.choices
+        if self._operator.random() < 0.7 and self._try_old_keys(status, choices):
+            return
+        if advice is not None and advice.follows_undos and choices:
+            # The choices may be those of a child, which must be redriven before the order.
+            choice = self._operator.choice([choice for choice in choices if not choice.keeps_keys])
+            if choice.task_id == self._id:
+                (refusal,) = self._client.redrive([self._id])
+                assert refusal is not None, "a plain redrive is refused after undos"
+            self._client.steps.redrive(choice.task_id, from_step=choice.step)
+            self._trace.append(Line("advised", self._owners[choice.task_id], detail=choice.step))
+            if choice.task_id == self._id:
+                return
         (refusal,) = self._client.redrive([self._id])
         if refusal is not None:
-            self._client.steps.redrive(self._id, from_step=from_step)
-        detail = "plain" if refusal is None else f"from {from_step!r}"
-        self._trace.append(Line("redrive", self._owners[self._id], detail=detail))
+            self._client.steps.redrive(self._id, from_step=status.redrive_from)
+
+    def _try_old_keys(self, status: taskq.TaskStatus, choices: list[RedriveChoice]) -> bool:
+        """Redrives the order with `keep_keys`. Returns whether that has happened."""
+        advised = [
+            choice.step for choice in choices if choice.keeps_keys and choice.task_id == self._id
+        ]
+        step = advised[0] if advised else status.redrive_from
+        if not step or self._has_cleaned_up_unfinished_work():
+            return False
+        try:
+            self._client.steps.redrive(self._id, from_step=step, keep_keys=True)
+        except taskq.RequestRefused:
+            return False
+        self._trace.append(Line("old keys", self._owners[self._id], detail=step))
+        return True
+
+    def _has_cleaned_up_unfinished_work(self) -> bool:
+        """Returns whether an undo with `always` has reversed a step that a redrive has yet to do.
+
+        taskq cannot know that, so it is the operator who must not keep the keys then.
+        """
+        always = {item for plan in self._program.plans.values() for item in plan.always}
+        held = set()
+        for line in self._trace:
+            if line.kind == "do":
+                held.add((line.owner, line.item))
+            elif line.kind == "undo" and line.item in always:
+                if (line.owner, line.item) not in held:
+                    return True
+                held.remove((line.owner, line.item))
+        return False

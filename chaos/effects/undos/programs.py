@@ -51,6 +51,8 @@ class Program(NamedTuple):
     cancels_dead: bool
     # How often the operator redrives the order after it has died with no undos pending.
     redrive_count: int
+    # Determines which of the advised redrives the operator chooses.
+    operator_seed: int
 
 
 def draw(seed: int) -> Program:
@@ -65,6 +67,7 @@ def draw(seed: int) -> Program:
         replays=random.random() < 0.15,
         cancels_dead=random.random() < 0.35,
         redrive_count=random.choice([0, 1, 1, 2]),
+        operator_seed=seed,
     )
 
 

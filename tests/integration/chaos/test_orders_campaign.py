@@ -15,3 +15,4 @@ async def test_each_order_is_shipped_and_paid_or_neither(tmp_path: Path) -> None
     assert run.violations == []
     for name in ("shipped", "not shipped", "dead with undos pending", "redrives from a step"):
         assert run.counts[name] > 0
+    assert run.counts["redrives with the old keys"] > 0
