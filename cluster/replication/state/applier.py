@@ -129,9 +129,9 @@ class Applier:
         If no task was claimed since the last write, half the limit is enough. Waiting only pays if
         tasks end before their records are written, and unclaimed tasks are not about to end.
         """
-        if self.machine.state.counters.claimed == self._claimed:
-            return self._changed_size >= OVERLAY_SIZE_MAX // 2
-        return self.is_full
+        if self._changed_size < OVERLAY_SIZE_MAX // 2:
+            return False
+        return self.machine.state.counters.claimed == self._claimed or self.is_full
 
     @property
     def is_full(self) -> bool:
