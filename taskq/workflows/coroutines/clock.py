@@ -89,6 +89,8 @@ class Clock:
         # The time that a replay skips until it has repeated all timers that have fired so far.
         # Timers that overlap count once.
         self.skippable_secs = 0.0
+        # How often the workflow's code has read `now`. A plain `asyncio.sleep` does not read it.
+        self.read_count = 0
         # For how long this replay may wait in order to keep `now` from getting ahead.
         self._patience_secs = 0.0
         # The real loop's time at which that patience ends. None until the replay first waits.
@@ -111,11 +113,14 @@ class Clock:
             return self._stopped_at
         return self._hooks.time() + self._offset
 
-    def set_back(self, secs: float) -> None:
-        """Moves `now` back by the time that the replay will skip. Called before the code begins."""
+    def set_back(self, secs: float, *, patience_secs: float) -> None:
+        """Moves `now` back by the time that the replay will skip. Called before the code begins.
+
+        `patience_secs` is the longest time that the replay may wait; see `delay_if_ahead`.
+        """
         self.now -= secs
         self._lead = -secs
-        self._patience_secs = secs
+        self._patience_secs = patience_secs
 
     def end_lag(self) -> None:
         """Lets `now` reach the real time at the next turn, if it is still behind."""
@@ -124,11 +129,11 @@ class Clock:
     def delay_if_ahead(self, timer: Timer) -> bool:
         """Returns whether a replayed timer has to wait for the real time. If so, sets the alarm.
 
-        A replay's timers can be longer than the original ones, as with a random backoff. The replay
-        waits for the excess, but at most for as long as the original timers took in total.
+        A replay gets ahead if a rate limiter has held it up, or if its timers have become longer.
+        That matters only if the code reads the clock, because it may then share the readings.
         """
         real_time = self._hooks.time()
-        if timer.when <= real_time:
+        if not self.read_count or timer.when <= real_time:
             return False
         if self._patient_until is None:
             self._patient_until = real_time + self._patience_secs

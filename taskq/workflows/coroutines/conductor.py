@@ -67,6 +67,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import copy_context
 from functools import partial
@@ -219,7 +220,10 @@ class Conductor:
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Reads the stored steps, and then awaits the workflow's function inside a turn."""
         await self.exchange()
-        self.ticks.clock.set_back(self.run.clock_lag_secs)
+        lag_secs = self.run.clock_lag_secs
+        # A replay that waits must leave the run at least half of its timeout.
+        spare_secs = self.run.context.room_until - time.time()
+        self.ticks.clock.set_back(lag_secs, patience_secs=min(lag_secs, spare_secs))
         if not self.turns.is_inside:
             # Yield to the event loop. This coroutine is then resumed inside the first turn.
             await real_sleep_async(0)

@@ -45,6 +45,8 @@ class Lookout:
         self._interval_secs = POLL_SECS_MIN
         # For how long waits outside of steps have prevented the suspension.
         self._held_up_secs = 0.0
+        # The clock's `read_count` when the run last made progress.
+        self._clock_read_count = 0
 
     @property
     def has_polled(self) -> bool:
@@ -59,6 +61,7 @@ class Lookout:
     def reset(self) -> None:
         """Returns to the shortest interval, because the run has made progress."""
         self._interval_secs = POLL_SECS_MIN
+        self._clock_read_count = self._conductor.ticks.clock.read_count
 
     def schedule_poll(self) -> None:
         """Schedules the next poll, unless one is already scheduled."""
@@ -79,9 +82,11 @@ class Lookout:
         self._interval_secs = min(2 * self._interval_secs, POLL_SECS_MAX)
         conductor = self._conductor
         run = self._run
-        if self.has_waited_long and not conductor.ticks.has_threads:
+        clock = conductor.ticks.clock
+        may_wait_for_clock = clock.read_count > self._clock_read_count
+        if self.has_waited_long and may_wait_for_clock and not conductor.ticks.has_threads:
             # A rate limiter that other tasks keep using may never admit a clock that is behind.
-            conductor.ticks.clock.end_lag()
+            clock.end_lag()
         if not run.is_halted:
             is_in_long_wait = self.has_waited_long and not conductor.is_working
             if conductor.has_waits or is_in_long_wait:

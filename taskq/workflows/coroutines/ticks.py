@@ -98,6 +98,7 @@ class Ticks:
         if not self._turns.is_current:
             return self._hooks.time()
         branch = current_branch.get(None)
+        self.clock.read_count += 1
         self._clock_reads[branch] += 1
         if self._clock_reads[branch] > _POLLING_READ_COUNT:
             self.clock.catch_up()  # A busy loop would never end if the time stood still.

@@ -1,6 +1,7 @@
 """A replay's clock shows the skipped sleeps, but does not get ahead of the real clock."""
 
 import asyncio
+import threading
 import time
 from contextlib import suppress
 
@@ -8,7 +9,11 @@ import anyio
 import pytest
 
 import taskq
+from taskq.testing import runner
+from taskq.worker.executors.executor import TaskRun
+from taskq.workflows.coroutines.clock import Clock
 from taskq.workflows.runs import turn_log
+from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.turn_notes import turn_note_name
 from tests.integration.workflows.conftest import state_of
 
@@ -94,7 +99,7 @@ def test_the_sleeps_of_several_runs_add_up(readings):
     assert readings.real_secs < PAUSE_SECS
 
 
-def test_a_replay_waits_for_the_part_of_a_sleep_that_is_new(readings):
+def test_a_replay_that_reads_the_clock_waits_for_the_new_part_of_a_sleep(readings):
     lengths = iter([PAUSE_SECS, 1.5 * PAUSE_SECS])
     readings.replay(lambda: asyncio.sleep(next(lengths)))
     assert readings.lead_secs < TOLERANCE_SECS
@@ -133,3 +138,78 @@ def test_a_history_without_the_skipped_time_replays_at_once(readings, monkeypatc
     readings.replay(sleep)
     assert readings.run_secs > PAUSE_SECS - TOLERANCE_SECS
     assert readings.real_secs < PAUSE_SECS
+
+
+@pytest.fixture
+def delays(monkeypatch):
+    """Lists the lengths of the replayed timers that had to wait for the real time."""
+    lengths = []
+    delay_if_ahead = Clock.delay_if_ahead
+
+    def record(clock, timer):
+        is_delayed = delay_if_ahead(clock, timer)
+        if is_delayed:
+            lengths.append(timer.length)
+        return is_delayed
+
+    monkeypatch.setattr(Clock, "delay_if_ahead", record)
+    return lengths
+
+
+def run_and_replay(app, broker, function):
+    """Runs a workflow that calls `function(is_replay)`, and is then suspended once."""
+    runs = []
+
+    @app.workflow(max_retries=0)
+    async def publish():
+        runs.append(None)
+        await function(len(runs) > 1)
+        await taskq.sleep_async("review", 0.001)
+
+    handle = publish.submit()
+    broker.run(app)
+    broker.advance(0.001)
+    broker.run(app)
+    assert state_of(handle) == "COMPLETED", handle.status().reason
+    assert len(runs) == 2
+
+
+def test_a_longer_sleep_does_not_delay_a_replay_that_never_reads_the_clock(app, broker, delays):
+    async def poll(is_replay):
+        await asyncio.sleep(60 if is_replay else PAUSE_SECS)
+
+    run_and_replay(app, broker, poll)
+    assert delays == []
+
+
+def test_a_replay_that_has_waited_for_a_lock_still_skips_its_sleeps(app, broker, delays):
+    async def poll(is_replay):
+        async with asyncio.timeout(60):  # This reads the clock.
+            await taskq.step_async("connect", str)
+        is_free = asyncio.Event()
+        hold_secs = 1.5 if is_replay else 0
+        loop = asyncio.get_running_loop()
+        threading.Timer(hold_secs, loop.call_soon_threadsafe, [is_free.set]).start()
+        await is_free.wait()
+        await sleep()
+
+    run_and_replay(app, broker, poll)
+    assert delays == []
+
+
+def test_a_replay_waits_for_at_most_half_of_its_timeout(app, broker, monkeypatch):
+    patiences = []
+    set_back = Clock.set_back
+
+    def record(clock, secs, *, patience_secs):
+        patiences.append(patience_secs)
+        set_back(clock, secs, patience_secs=patience_secs)
+
+    def run_with_deadline(task, arrived, deadline_wall):
+        return TaskRun(task, arrived, deadline_wall=time.time() + 60)
+
+    monkeypatch.setattr(Clock, "set_back", record)
+    monkeypatch.setattr(Run, "clock_lag_secs", 3_600)
+    monkeypatch.setattr(runner, "TaskRun", run_with_deadline)  # The test broker sets none.
+    run_and_replay(app, broker, lambda _: sleep())
+    assert 0 < patiences[-1] <= 30
