@@ -78,6 +78,12 @@ class StoredWork:
         first = self.position_of(name)
         return [step for step in self.steps if step.made >= first and _has_failed(step)]
 
+    def errors_before(self, name: str) -> list[StepStatus]:
+        """Returns the failed work whose stored errors a redrive from a step keeps."""
+        first = self.position_of(name)
+        earlier = (step for step in self.steps if step.made < first and not step.dropped)
+        return [step for step in earlier if _has_failed(step)]
+
     def consequences(self, name: str) -> str:
         """Describes a redrive from a step, in words that begin with "repeats"."""
         first = self.position_of(name)
@@ -88,8 +94,7 @@ class StoredWork:
         workflows = self._listed(step for step in self.failures_from(name) if step.child_has_steps)
         if workflows:
             text += f" These failed child workflows repeat all their steps: {workflows}."
-        earlier = (step for step in self.steps if step.made < first and not step.dropped)
-        errors = self._listed(step for step in earlier if _has_failed(step))
+        errors = self._listed(self.errors_before(name))
         if errors:
             text += f" These steps raise their stored errors again: {errors}."
         return text
@@ -176,7 +181,7 @@ def _choices_after_undos(
     failures = work.failures_from(earliest)[:1]
     between = [_name_of(step) for step in failures if step.made < work.position_of(latest)]
     # Only the earliest step is certain to repeat all that an undo has reversed. Without such undos,
-    # begin with the redrive that repeats least.
+    # prefer the redrive that repeats least.
     steps = [earliest, *between, latest]
     if entry.has_run_only_always:
         steps.reverse()
@@ -199,7 +204,7 @@ def _advice_without_failure(work: StoredWork, can_keep_keys: bool) -> Advice:
     )
     ended = [step for step in work.steps if step.outcome]
     failed = [step for step in ended if _has_failed(step)]
-    steps = [_name_of(step) for step in (*ended[-1:], *failed[-1:])]
+    steps = [_name_of(step) for step in (*ended[-1:], *failed[-1:], *failed[:1])]
     return Advice(warning, _choices(work, steps, can_keep_keys))
 
 
@@ -224,11 +229,16 @@ async def _advice_for_parent(
 
 
 def _choices(work: StoredWork, steps: list[str], can_keep_keys: bool) -> list[RedriveChoice]:
-    """Returns a redrive from each step, and one that keeps the keys of the first failure."""
+    """Returns a redrive from each step, and one that keeps the keys of the first failure.
+
+    A redrive that keeps a stored error may fail again, so those that keep the fewest come first.
+    Otherwise the order is that of `steps`.
+    """
     task_id = work.task.id
+    ordered = sorted(dict.fromkeys(steps), key=lambda step: len(work.errors_before(step)))
     choices = [
         RedriveChoice(task_id, step, keeps_keys=False, consequences=work.consequences(step))
-        for step in dict.fromkeys(steps)
+        for step in ordered
     ]
     failures = work.failures_from(min(steps, key=work.position_of)) if steps else []
     if failures and can_keep_keys:

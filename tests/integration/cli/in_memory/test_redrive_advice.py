@@ -128,7 +128,7 @@ def test_the_latest_step_says_which_error_it_would_keep(scene, redrive):
 
     scene.start(job, broken={"report"})
     choices = choices_in(redrive())
-    assert list(choices)[:3] == ["--from mark", "--from report", "--from copy"]
+    assert list(choices)[:3] == ["--from report", "--from copy", "--from mark"]
     assert "These steps raise their stored errors again: report." in choices["--from mark"]
 
 
@@ -168,6 +168,37 @@ def test_a_redrive_that_repeats_no_step_says_so(scene, redrive, command):
     }
 
 
+def test_the_first_choice_repeats_all_caught_failures(scene, redrive):
+    def job():
+        missing = []
+        for name in "abcd":
+            try:
+                scene.step(name)
+            except library.StepFailed:
+                missing.append(name)
+        if missing:
+            raise library.NoRetry(f"missing: {missing}")
+
+    scene.start(job, broken={"a", "c"})
+    choices = list(choices_in(redrive()))
+    assert choices == ["--from a", "--from c", "--from d", "--from a --keep-keys"]
+    redrive(f"dead redrive ID {choices[0]}")
+    assert scene.run() == "COMPLETED: b d a b c d"
+
+
+def test_the_first_choice_after_a_clean_up_repeats_a_failed_parallel_step(scene, redrive):
+    async def job():
+        library.undo(scene.task.spec("tidy"), always=True)
+        copy = library.step_async("copy", asyncio.sleep, 0.2)
+        await asyncio.gather(copy, scene.step_async("manifest"))
+
+    scene.start(job, broken={"manifest"})
+    choices = list(choices_in(redrive()))
+    assert choices[0] == "--from manifest"
+    redrive(f"dead redrive ID {choices[0]}")
+    assert scene.run() == "COMPLETED: tidy manifest tidy"
+
+
 def test_a_stored_timeout_is_among_the_choices(scene, redrive):
     async def job():
         try:
@@ -177,8 +208,8 @@ def test_a_stored_timeout_is_among_the_choices(scene, redrive):
 
     scene.start(job)
     assert list(choices_in(redrive())) == [
-        "--from mark",
         "--from fetch",
+        "--from mark",
         "--from fetch --keep-keys",
     ]
 
