@@ -18,6 +18,12 @@ _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
 _DEADLOCK = " This is a deadlock: the runs that block it are waiting for each other's tasks."
+# A worker releases a workflow that its code does not fit in the same way as an unknown task. The
+# cause does not say which of the two has happened, nor whether the task is a workflow.
+_CODE_DOES_NOT_FIT = (
+    " For a workflow, this can also mean that a repeated step has other arguments, or that the"
+    " worker lacks a patch, a signal or an encryption key. The worker's log has the reason."
+)
 _UNREPORTED_QUEUES = " Some workers have not yet reported which queues they serve."
 
 
@@ -57,7 +63,7 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             return (
                 "No worker that claimed it has a task with this name"
                 f" ({_times(cause.unknown_releases)} so far; after {UNKNOWN_RELEASES_MAX} it is"
-                f" dead). The next attempt is {until}."
+                f" dead). The next attempt is {until}.{_CODE_DOES_NOT_FIT}"
             )
         case WaitCode.PAUSED:
             return f"Queue {cause.queue} is paused."

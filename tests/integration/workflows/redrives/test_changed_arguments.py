@@ -203,6 +203,7 @@ def test_a_worker_leaves_a_mismatch_to_workers_with_other_code(scene, among_work
     scene.wake()
     assert scene.deploy() == "SCHEDULED: a+old b+old"
     assert "is released, in case another worker has code that fits" in caplog.text
+    assert "a repeated step has other arguments" in scene.handle.status().waits.text
     scene.is_deployed = False
     scene.broker.advance(1)
     assert scene.wake(3) == "COMPLETED: a+old b+old c+old d+old"
