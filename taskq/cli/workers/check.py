@@ -48,9 +48,9 @@ from taskq.results import Cause, TaskState, WaitCode
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.checking import Finding, Problem, check
 
-# The states to search, in order. A workflow that resumes during the search moves from "suspended"
-# or "retrying" to "ready". Searching "ready" last still finds that workflow.
-_STATES = ("suspended", "retrying", "ready")
+# The states to search, in order. A workflow is "scheduled" after a worker has released it. A
+# workflow that resumes during the search moves to "ready", so that state is searched last.
+_STATES = ("suspended", "retrying", "scheduled", "ready")
 # The number of workflows that are read concurrently. Each may have 32 MiB of steps.
 _READ_COUNT = 16
 # The number of task ids that the report lists for each group of similar problems.
@@ -79,8 +79,8 @@ _NUMBER = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d+")
 def check_command(target: str, url: str | None, request_timeout: float, as_json: bool) -> None:
     """Check waiting workflows against your code before a deploy.
 
-    The command replays each workflow that has started and is suspended, retrying or ready. No step
-    runs, and nothing is written to the cluster. Code outside steps does run.
+    The command replays each workflow that has started and is suspended, retrying, scheduled or
+    ready. No step runs, and nothing is written to the cluster. Code outside steps does run.
 
     The exit code is 1 if a workflow would die, repeat work, contradict an earlier answer, or run a
     new step out of order. It is also 1 if the app no longer defines the workflow or one of its

@@ -23,6 +23,7 @@ from taskq.cli import last_words
 from taskq.cli.workers import replayer
 from taskq.client.network.channel import Channel
 from taskq.testing import Broker
+from taskq.workflows.runs.host import Host
 from tests.unit.cli.documented import check
 
 go = library.Signal("go")
@@ -673,3 +674,35 @@ def test_a_timestamp_in_an_answer_does_not_hide_a_rollback(shop: Shop) -> None:
     rolls_back = True
     (finding,) = shop.check()["findings"]
     assert finding["text"] == "It would roll back at a place that it has passed."
+
+
+def chat_with(shop: Shop, prompt: str) -> Callable[[], None]:
+    def chat() -> None:
+        for _ in range(3):
+            step("model", shop.do, prompt)
+            go.wait()
+
+    return chat
+
+
+def test_a_workflow_that_a_worker_has_released_is_checked(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    handle = shop.begin(chat_with(shop, "old"))
+    go.send(handle)
+    shop.work()
+    shop.deploy(chat_with(shop, "new"))
+    go.send(handle)
+    with monkeypatch.context() as among_workers:
+        always_true = property(lambda _: True, lambda _host, _value: None)
+        among_workers.setattr(Host, "has_other_workers", always_true, raising=False)
+        shop.work()
+    assert shop.app.client.status(handle.id).waits.code == "unknown_name"
+    assert shop.problems() == ["dies"]
+    shop.deploy(chat_with(shop, "old"))
+    assert shop.check()["fine"] == 1
+
+
+def test_a_scheduled_workflow_that_has_not_started_is_not_checked(shop: Shop) -> None:
+    shop.deploy(chat_with(shop, "old")).options(delay=60).submit()
+    assert shop.taskq("check", "checked_shop:app").stdout == "No workflow is waiting.\n"
