@@ -118,11 +118,22 @@ def first_line(error: str) -> str:
     return stack_summary(text) or _one_line(text)
 
 
+def whole_summary(error: str) -> str:
+    """Returns the last line of a text from `describe`, with its message at full length."""
+    summary = error.rpartition("\n")[2]
+    return summary.replace(_one_line(error), _first_paragraph(error), 1)
+
+
 def _one_line(text: str) -> str:
     """Returns the first paragraph of an error text as a single line of limited length."""
-    message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
-    line = " ".join(message.split())
+    line = _first_paragraph(text)
     return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."
+
+
+def _first_paragraph(text: str) -> str:
+    """Returns the first paragraph of an error text as a single line."""
+    message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
+    return " ".join(message.split())
 
 
 def _headline(error: BaseException) -> str:

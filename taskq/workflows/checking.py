@@ -23,7 +23,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from taskq.functions.context import state_of
-from taskq.functions.failure import describe, first_line
+from taskq.functions.failure import describe, first_line, whole_summary
 from taskq.functions.function import Ended
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
@@ -40,7 +40,7 @@ from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
 from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMEOUT, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
-from taskq.workflows.runs.mailbox import changed_answer_text
+from taskq.workflows.runs.mailbox import Mailbox, changed_answer_text
 from taskq.workflows.runs.names import StepNames, is_from_handler
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.run import Run
@@ -241,11 +241,19 @@ class _CheckedSteps(RunSteps):
         raise Suspended
 
 
+class _CheckedMailbox(Mailbox):
+    """Records changed answers without logging them."""
+
+    def warn_of_changed_answer(self, name: str, step: str) -> None:
+        """Logs nothing. Only a second replay can tell a changed rule from a timestamp."""
+
+
 class _CheckedRun(Run):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         assert isinstance(self.host, Replay), "a check has a host of its own"
         self.host.run = self
+        self.mailbox = _CheckedMailbox(self)
         self.names: _CheckedNames = _CheckedNames(self)
         self.steps: _CheckedSteps = _CheckedSteps(self, self.names, self.host.stand_ins)
         # The name of the wait at which the run was suspended. Stays empty if the run has several
@@ -416,8 +424,7 @@ def _check_steps(
     if _is_failure(ended):
         is_code_at_fault = run is None or is_suspended or not _is_new_step_failure(run, replay)
         if is_code_at_fault:
-            last_line = ended.error.rpartition("\n")[2]
-            return Finding(Problem.DIES, last_line)
+            return Finding(Problem.DIES, whole_summary(ended.error))
     if run is None:  # A hook has skipped the function.
         return None
     starting = _starting_steps(run, replay, ahead)

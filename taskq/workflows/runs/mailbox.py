@@ -418,7 +418,12 @@ class Mailbox:
         if earlier == packed or _are_equal(earlier, packed, schema):
             return
         self.changed_answers[stored.name] = crc32(packed)
-        text = f"Task {run.context.name} {run.context.id}: {changed_answer_text(stored.name)}"
+        self.warn_of_changed_answer(name, stored.name)
+
+    def warn_of_changed_answer(self, name: str, step: str) -> None:
+        """Logs that the answer to the signal `name` differs from the one stored in `step`."""
+        run = self._run
+        text = f"Task {run.context.name} {run.context.id}: {changed_answer_text(step)}"
         warn_once(_log, text, (run.context.id, name))
 
     def _refuse(self, signal: Step, why: str) -> None:

@@ -706,3 +706,32 @@ def test_a_workflow_that_a_worker_has_released_is_checked(
 def test_a_scheduled_workflow_that_has_not_started_is_not_checked(shop: Shop) -> None:
     shop.deploy(chat_with(shop, "old")).options(delay=60).submit()
     assert shop.taskq("check", "checked_shop:app").stdout == "No workflow is waiting.\n"
+
+
+def test_a_long_error_is_reported_to_its_end(shop: Shop) -> None:
+    message = "The plan has changed. " * 20 + "Restore it."
+
+    def changed() -> None:
+        raise library.NoRetry(message)
+
+    shop.begin(chat_with(shop, "old"))
+    shop.deploy(changed)
+    (finding,) = shop.check()["findings"]
+    assert finding["text"].startswith(f"taskq.NoRetry: {message} (test_check.py, line ")
+
+
+def test_a_timestamp_in_an_answer_is_not_logged_as_a_changed_rule(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    added = library.Signal("added", int, answer=float)
+
+    def cart() -> None:
+        for _ in added.each():
+            added.answer(time.time())
+
+    handle = shop.begin(cart)
+    added.send(handle, 4)
+    shop.work()
+    result = shop.taskq("check", "checked_shop:app")
+    assert "differs in each replay" in result.stdout
+    assert "changed rule" not in result.stderr + caplog.text
