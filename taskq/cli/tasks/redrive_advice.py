@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import groupby, islice
 from uuid import UUID
 
 from taskq.cli.tasks.undos import redrive_command
@@ -56,10 +56,11 @@ def print_all(advice_by_id: Mapping[UUID, Advice]) -> None:
             (choice,) = advice.choices
             note(f"Task {task_id}: a redrive from {choice.step!r} {choice.consequences}")
             continue
-        if advice.choices:
-            note(f"The choices for task {task_id}, while it is dead:")
-        for choice in advice.choices:
-            note(f"  `{_command_of(choice)}` {choice.consequences}")
+        # The choices may be those of the workflow's children.
+        for owner_id, choices in groupby(advice.choices, key=lambda choice: choice.task_id):
+            note(f"The choices for task {owner_id}, while it is dead:")
+            for choice in choices:
+                note(f"  `{_command_of(choice)}` {choice.consequences}")
     if len(advice_by_id) > _SHOWN_COUNT:
         others = counted(len(advice_by_id) - _SHOWN_COUNT, "more workflow")
         note(f"A plain redrive may not be enough for {others}.")

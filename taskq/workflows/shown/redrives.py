@@ -30,6 +30,8 @@ Ask = Callable[[Any], Awaitable[Any]]
 _WORK_KINDS = frozenset({STEP, UNTYPED_STEP, CHILD, INTERRUPTION})
 # How many different names a list of steps shows.
 _NAME_COUNT_MAX = 8
+# How many children of one workflow are examined.
+_CHILD_COUNT_MAX = 8
 # How many generations of dead children are examined.
 _DEPTH_MAX = 3
 # This many bytes hold the last entry of an undo log, which names at most two steps.
@@ -144,14 +146,10 @@ async def read_advice(ask: Ask, status: TaskStatus, level: int, depth: int = 0) 
         return Advice("", choices, follows_undos=True)
     if status.redrive_from:
         return Advice("", _choices(work, [status.redrive_from], can_keep_keys))
-    dropped = [step for step in work.task.steps if step.dropped]
-    if not dropped:
+    if not any(step.dropped for step in work.task.steps):
         return _advice_without_failure(work, can_keep_keys)
-    for step in dropped[:_NAME_COUNT_MAX]:
-        if depth < _DEPTH_MAX and step.child_has_steps and step.child_state is TaskState.DEAD:
-            advice = await _advice_for_parent(ask, work, step, level, depth)
-            if advice is not None:
-                return advice
+    if depth < _DEPTH_MAX:
+        return await _advice_for_parent(ask, work, level, depth)
     return None
 
 
@@ -208,24 +206,68 @@ def _advice_without_failure(work: StoredWork, can_keep_keys: bool) -> Advice:
     return Advice(warning, _choices(work, steps, can_keep_keys))
 
 
-async def _advice_for_parent(
-    ask: Ask, work: StoredWork, step: StepStatus, level: int, depth: int
-) -> Advice | None:
-    """Returns the advice for a workflow whose dead child needs more than a plain redrive."""
+async def _advice_for_parent(ask: Ask, work: StoredWork, level: int, depth: int) -> Advice | None:
+    """Returns the advice for a workflow whose dead children need more than a plain redrive."""
+    children = [
+        step
+        for step in work.task.steps
+        if step.dropped and step.child_has_steps and step.child_state is TaskState.DEAD
+    ]
+    with_undos: list[StepStatus] = []
+    with_errors: list[StepStatus] = []
+    choices: list[RedriveChoice] = []
+    for child in children[:_CHILD_COUNT_MAX]:
+        advice = await _advice_for_child(ask, child, level, depth + 1)
+        if advice is None:
+            continue
+        if advice.follows_undos:
+            with_undos.append(child)
+            choices += advice.choices
+        else:
+            with_errors.append(child)
+    if not with_undos and not with_errors:
+        return None
+    warning = _warning_of_children(with_undos, with_errors)
+    unexamined_count = len(children) - _CHILD_COUNT_MAX
+    if unexamined_count > 0:
+        warning += f" Dead child workflows that were not examined: {unexamined_count:,}."
+    if with_undos:
+        return Advice(warning, choices, follows_undos=True)
+    # A redrive from the first of these children also repeats the later ones.
+    return Advice(warning, _choices(work, [with_errors[0].name], level >= levels.KEPT_KEYS))
+
+
+async def _advice_for_child(ask: Ask, step: StepStatus, level: int, depth: int) -> Advice | None:
     assert step.child_id is not None, "a dead child has an id"
     try:
         child = task_details(await ask(DescribeTask(step.child_id.bytes)))
-        advice = await read_advice(ask, child, level, depth + 1)
+        return await read_advice(ask, child, level, depth)
     except NotFound:
         return None
-    if advice is None:
-        return None
-    subject = f"A plain redrive is likely to fail again at the child {step.name!r} ({child.id})"
-    if advice.follows_undos:
-        remedy = "First redrive the workflow that has run them from a step, and then this one."
-        return advice._replace(warning=f"{subject}, because undos have run. {remedy}")
-    warning = f"{subject}, which keeps its stored results and errors."
-    return Advice(warning, _choices(work, [step.name], level >= levels.KEPT_KEYS))
+
+
+def _warning_of_children(with_undos: list[StepStatus], with_errors: list[StepStatus]) -> str:
+    """Names the children that have run undos, and those that keep their stored errors."""
+    subject = "A plain redrive is likely to fail again at"
+    sentences = []
+    if with_errors:
+        keeps = "keeps its" if len(with_errors) == 1 else "keep their"
+        sentences.append(
+            f"{subject} {_children_text(with_errors)}, which {keeps} stored results and errors."
+        )
+    if with_undos:
+        sentences.append(f"{subject} {_children_text(with_undos)}, because undos have run.")
+        sentences.append(
+            "First redrive each workflow that has run them from a step, and then this one."
+        )
+    return " ".join(sentences)
+
+
+def _children_text(children: list[StepStatus]) -> str:
+    """Returns a text such as "the children 'pay' (ID), 'ship' (ID)"."""
+    noun = "child" if len(children) == 1 else "children"
+    names = ", ".join(f"{child.name!r} ({child.child_id})" for child in children)
+    return f"the {noun} {names}"
 
 
 def _choices(work: StoredWork, steps: list[str], can_keep_keys: bool) -> list[RedriveChoice]:

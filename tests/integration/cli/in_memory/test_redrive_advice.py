@@ -250,3 +250,68 @@ def test_a_parent_is_told_to_redrive_a_child_that_has_rolled_back(scene, redrive
     assert redrive(advised).exit_code == 0
     assert redrive().stderr == ""
     assert scene.run() == "COMPLETED: charge refund charge ship"
+
+
+def define_saga(scene):
+    @scene.app.workflow(name="saga", max_retries=0)
+    def saga():
+        library.undo(scene.task.spec("refund"))
+        scene.step("charge")
+        scene.step("ship")
+
+    return saga
+
+
+def define_marked_payment(scene):
+    @scene.app.workflow(name="payment", max_retries=0)
+    def payment():
+        try:
+            scene.step("pay")
+        finally:
+            scene.step("mark")
+
+    return payment
+
+
+def child_ids_of(scene):
+    steps = scene.app.client.steps.read(scene.handle.id).steps
+    return [str(step.child_id) for step in steps if step.child_id]
+
+
+def test_each_child_that_has_rolled_back_gets_choices_under_its_own_id(scene, redrive):
+    saga = define_saga(scene)
+    scene.start(lambda: library.gather("all", [saga.spec(), saga.spec()]), broken={"ship"})
+    child_ids = child_ids_of(scene)
+    output = redrive().stderr
+    assert re.findall(r"The choices for task (\S+),", output) == child_ids
+    for advised in re.findall(r"^  `taskq (.*?)`", output, re.MULTILINE):
+        assert redrive(advised).exit_code == 0
+    redrive()
+    assert scene.run().startswith("COMPLETED")
+
+
+def test_a_parent_is_warned_of_each_child_that_has_handled_its_error(scene, redrive):
+    payment = define_marked_payment(scene)
+    scene.start(lambda: library.gather("all", [payment.spec(), payment.spec()]), broken={"pay"})
+    first_id, second_id = child_ids_of(scene)
+    result = redrive()
+    assert f"the children 'all/0' ({first_id}), 'all/1' ({second_id})" in result.stderr
+    assert list(choices_in(result)) == ["--from all/0", "--from all/0 --keep-keys"]
+
+
+def test_children_with_undos_are_redriven_before_those_with_stored_errors(scene, redrive):
+    payment = define_marked_payment(scene)
+    saga = define_saga(scene)
+    scene.start(
+        lambda: library.gather("all", [payment.spec(), saga.spec()]), broken={"pay", "ship"}
+    )
+    payment_id, saga_id = child_ids_of(scene)
+    output = redrive().stderr
+    assert f"({payment_id}), which keeps its stored results" in output
+    assert re.findall(r"The choices for task (\S+),", output) == [saga_id]
+
+
+def test_the_advice_counts_the_children_that_it_has_not_examined(scene, redrive):
+    payment = define_marked_payment(scene)
+    scene.start(lambda: library.gather("all", [payment.spec()] * 10), broken={"pay"})
+    assert "Dead child workflows that were not examined: 2." in redrive().stderr

@@ -48,9 +48,9 @@ export function redriveChoices(page, task, { warning, choices }) {
     const label = `From ${short(step, 40)}, with ${keepsKeys ? "the old" : "new"} keys`;
     const text = `It ${own(consequences)}`;
     const onclick = () => confirmRedrive(page, { taskId, name: step, step, keepsKeys }, { text: `${DROPS} ${text}` });
-    return h("li", { key: `${keepsKeys} ${step}` },
+    return h("li", { key: `${taskId} ${keepsKeys} ${step}` },
       page.may("act") ? h("button", { type: "button", onclick }, label) : h("b", {}, label), " ",
-      taskId !== task.id && ["In ", link(taskAt(taskId), "the child workflow"), ". "],
+      taskId !== task.id && ["In the child workflow ", link(taskAt(taskId), taskId), ". "],
       text);
   };
   return h("section", { key: "redrives" },
