@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -18,7 +19,7 @@ from taskq.commands import DescribeTask
 from taskq.errors import NotFound
 from taskq.limits import KIB
 from taskq.messages.steps import INTERRUPTED_SUFFIX, SEPARATOR, ReadSteps
-from taskq.messages.undos import FINISHED_STATES, UndoEntry, decode_entry, serial_of
+from taskq.messages.undos import FINISHED_STATES, UndoEntry, UndoState, decode_entry, serial_of
 from taskq.results import TaskState
 from taskq.workflows.runs.history import CHILD, GATHER, INTERRUPTION, OK, SIGNAL, STEP, UNTYPED_STEP
 from taskq.workflows.shown.outline import is_bookkeeping
@@ -28,6 +29,7 @@ from taskq.workflows.shown.undos import is_undo_child
 Ask = Callable[[Any], Awaitable[Any]]
 
 _WORK_KINDS = frozenset({STEP, UNTYPED_STEP, CHILD, INTERRUPTION})
+_ROLLBACK_STATES = frozenset({UndoState.ROLLING_BACK, UndoState.ROLLED_BACK})
 # How many different names a list of steps shows.
 _NAME_COUNT_MAX = 8
 # How many children of one workflow are examined.
@@ -68,6 +70,12 @@ class StoredWork:
             step for step in task.steps if step.kind in _WORK_KINDS and not is_bookkeeping(step)
         ]
         self.steps = [step for step in self._with_undos if not is_undo_child(step)]
+
+    @property
+    def last_undo_entry(self) -> StepStatus | None:
+        """The step that holds the last entry of the undo log, if there is a log."""
+        entries = [step for step in self.task.steps if serial_of(step.kind, step.name)]
+        return entries[-1] if entries else None
 
     def position_of(self, name: str) -> int:
         """Returns the number of the first step that a redrive from `name` drops, or else 0."""
@@ -138,10 +146,21 @@ async def read_advice(ask: Ask, status: TaskStatus, level: int, depth: int = 0) 
     if not may_need_advice(status):
         return None
     work = await read_work(ask, status.id)
+    advice = await _advice_from_steps(ask, status, work, level, depth)
+    if advice is None:
+        return None
+    choices = [choice for choice in advice.choices if not await _is_refused(ask, work, choice)]
+    return advice._replace(choices=choices)
+
+
+async def _advice_from_steps(
+    ask: Ask, status: TaskStatus, work: StoredWork, level: int, depth: int
+) -> Advice | None:
+    """Returns the advice for a workflow, which may include choices that the cluster refuses."""
     can_keep_keys = level >= levels.KEPT_KEYS
-    entries = [step for step in work.task.steps if serial_of(step.kind, step.name)]
-    if entries and entries[-1].kind in FINISHED_STATES:
-        entry = await _read_entry(ask, status.id, entries[-1])
+    last_entry = work.last_undo_entry
+    if last_entry is not None and last_entry.kind in FINISHED_STATES:
+        entry = await _read_entry(ask, status.id, last_entry)
         choices = _choices_after_undos(work, status.redrive_from, entry, can_keep_keys)
         return Advice("", choices, follows_undos=True)
     if status.redrive_from:
@@ -167,6 +186,38 @@ async def _read_entry(ask: Ask, task_id: UUID, entry: StepStatus) -> UndoEntry:
     page = await ask(ReadSteps(task_id.bytes, entry.number - 1, 1, _ENTRY_SIZE_MAX))
     values = [step.value for step in page.steps if step.name == entry.name]
     return decode_entry(values[0] if values else None)
+
+
+async def _is_refused(ask: Ask, work: StoredWork, choice: RedriveChoice) -> bool:
+    """Returns whether a choice for this workflow would keep the keys of a child's undone work."""
+    if not choice.keeps_keys or choice.task_id != work.task.id:
+        return False
+    return await _has_undone_child(ask, work.failures_from(choice.step), depth=0)
+
+
+async def _has_undone_child(ask: Ask, failures: list[StepStatus], depth: int) -> bool:
+    """Returns whether a failed child, or a failed descendant, has run an undo without `always`."""
+    if depth == _DEPTH_MAX:
+        return False
+    child_ids = [step.child_id for step in failures if step.child_id and step.child_has_steps]
+    for child_id in child_ids[:_CHILD_COUNT_MAX]:
+        with suppress(NotFound):
+            child = await read_work(ask, child_id)
+            if await _has_run_undos(ask, child):
+                return True
+            child_failures = [step for step in child.steps if _has_failed(step)]
+            if await _has_undone_child(ask, child_failures, depth + 1):
+                return True
+    return False
+
+
+async def _has_run_undos(ask: Ask, work: StoredWork) -> bool:
+    """Returns whether an undo without `always` may have run."""
+    last_entry = work.last_undo_entry
+    if last_entry is None or last_entry.kind not in _ROLLBACK_STATES:
+        return False
+    entry = await _read_entry(ask, work.task.id, last_entry)
+    return not entry.has_run_only_always
 
 
 def _choices_after_undos(

@@ -315,3 +315,35 @@ def test_the_advice_counts_the_children_that_it_has_not_examined(scene, redrive)
     payment = define_marked_payment(scene)
     scene.start(lambda: library.gather("all", [payment.spec()] * 10), broken={"pay"})
     assert "Dead child workflows that were not examined: 2." in redrive().stderr
+
+
+def start_marked_parent(scene, child, broken):
+    def order():
+        try:
+            child.options(step="child").submit().result()
+        finally:
+            scene.step("mark")
+
+    scene.start(order, broken=broken)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_keep_keys_is_not_listed_for_a_child_that_has_run_its_undos(scene, redrive, is_nested):
+    saga = define_saga(scene)
+    outer = scene.app.workflow(name="outer", max_retries=0)(lambda: saga.submit().result())
+    start_marked_parent(scene, outer if is_nested else saga, broken={"ship"})
+    output = redrive().stderr
+    assert "a redrive from 'child' repeats finished work: mark." in output
+    assert "--keep-keys" not in output
+    assert redrive("dead redrive ID --from child --keep-keys").exit_code == 1
+
+
+def test_keep_keys_is_listed_for_a_child_that_has_only_cleaned_up(scene, redrive):
+    @scene.app.workflow(name="export", max_retries=0)
+    def export():
+        library.undo(scene.task.spec("tidy"), always=True)
+        scene.step("copy")
+
+    start_marked_parent(scene, export, broken={"copy"})
+    assert list(choices_in(redrive())) == ["--from child", "--from child --keep-keys"]
+    assert redrive("dead redrive ID --from child --keep-keys").exit_code == 0
