@@ -169,7 +169,7 @@ def test_a_listed_redrive_keeps_the_keys(browser: Browser, site: SimpleNamespace
         log_in(page, "boss")
         page.get_by_text("only if nothing has reversed these steps").wait_for()
         page.get_by_role("button", name="Run again from here: charge").click()
-        page.get_by_text("it repeats finished work: charge, mark as failed.").wait_for()
+        page.get_by_text("It repeats finished work: charge, mark as failed.").wait_for()
         page.keyboard.press("Escape")
         page.get_by_role("button", name="From label, with the old keys").click()
         site.broken.discard(40)
@@ -178,6 +178,32 @@ def test_a_listed_redrive_keeps_the_keys(browser: Browser, site: SimpleNamespace
     (line,) = site.office.audited("RedriveKeepingKeys")
     assert line["step"] == "label"
     assert site.charges.count(40) == 1
+
+
+def test_a_handled_error_warns_of_new_keys_and_does_not_highlight_retry(
+    browser: Browser, site: SimpleNamespace
+) -> None:
+    warning = "an effect such as a charge can happen twice"
+    with taskq.App(f"taskq://boss@{site.node.addresses()['broker']}", queue="marked") as app:
+
+        def decline() -> None:
+            raise taskq.NoRetry("no answer")
+
+        @app.workflow(name="marked", max_retries=0)
+        def marked() -> None:
+            try:
+                taskq.step("charge", decline)
+            finally:
+                taskq.step("mark", str)
+
+        with working(app):
+            task_id = at_rest(marked.submit(), "its end")
+    with looking(browser, f"{site.office.url}#/tasks/{task_id}") as page:
+        log_in(page, "boss")
+        assert warning in page.get_by_text("a retry cannot help").inner_text()
+        assert not page.get_by_role("button", name="Retry").get_attribute("class")
+        page.get_by_role("button", name="Run again from charge, with new keys").click()
+        page.get_by_role("dialog").get_by_text(warning).wait_for()
 
 
 def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> None:

@@ -33,6 +33,8 @@ export function signalButton(page, task, awaited) {
 
 const DROPS = "This step and all that began after it are dropped, and run again. This does not undo what they have done. Their open children are cancelled; signals are kept.";
 
+export const NEW_KEYS = "The repeated steps get new idempotency keys, so an effect such as a charge can happen twice. Even a failed step may have had its effect.";
+
 // Asks before a redrive from a step. `question` has the dialog's text, or a `prepare` that fetches it.
 function confirmRedrive(page, { taskId, name, step, keepsKeys = false }, question) {
   const title = `Run again from ${own(name)}${keepsKeys ? ", with the old keys" : ""}?`;
@@ -47,7 +49,8 @@ export function redriveChoices(page, task, { warning, choices }) {
   const item = ({ task_id: taskId, step, keeps_keys: keepsKeys, consequences }) => {
     const label = `From ${short(step, 40)}, with ${keepsKeys ? "the old" : "new"} keys`;
     const text = `It ${own(consequences)}`;
-    const onclick = () => confirmRedrive(page, { taskId, name: step, step, keepsKeys }, { text: `${DROPS} ${text}` });
+    const question = { text: keepsKeys ? `${DROPS} ${text}` : `${DROPS} ${text} ${NEW_KEYS}` };
+    const onclick = () => confirmRedrive(page, { taskId, name: step, step, keepsKeys }, question);
     return h("li", { key: `${taskId} ${keepsKeys} ${step}` },
       page.may("act") ? h("button", { type: "button", onclick }, label) : h("b", {}, label), " ",
       taskId !== task.id && ["In the child workflow ", link(taskAt(taskId), taskId), ". "],
@@ -62,10 +65,10 @@ export function redriveChoices(page, task, { warning, choices }) {
 export function againButton(page, task, { name, step }, { isMain = false } = {}) {
   const prepare = async () => {
     const { consequences } = await scan("redrive", { id: task.id, step });
-    return { text: `${DROPS} With new idempotency keys, it ${own(consequences)}` };
+    return { text: `${DROPS} It ${own(consequences)} ${NEW_KEYS}` };
   };
-  const onclick = () => confirmRedrive(page, { taskId: task.id, name, step }, { text: DROPS, prepare });
-  if (isMain) return h("button", { key: "again from", type: "button", class: "main", onclick }, "Run again from ", short(name, 40));
+  const onclick = () => confirmRedrive(page, { taskId: task.id, name, step }, { text: `${DROPS} ${NEW_KEYS}`, prepare });
+  if (isMain) return h("button", { key: "again from", type: "button", class: "main", onclick }, "Run again from ", short(name, 40), ", with new keys");
   return h("button", { type: "button", "aria-label": `Run again from here: ${own(name)}`, onclick }, "Run again from here");
 }
 

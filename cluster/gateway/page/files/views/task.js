@@ -9,7 +9,7 @@ import { definition, runAgainButton } from "../parts/functions.js";
 import { graph } from "../parts/graph.js";
 import { Output, outputSection } from "../parts/output.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
-import { againButton, redriveChoices, signalButton, timeline } from "../parts/steps.js";
+import { againButton, NEW_KEYS, redriveChoices, signalButton, timeline } from "../parts/steps.js";
 import { tagList } from "../parts/task_table.js";
 import { argumentText, count, duration, ENDED, growth, moment, printed, short, size, STATES, taskName, taskPill, upper } from "../parts/words.js";
 
@@ -71,7 +71,7 @@ const undoNames = (task) => task.undos.map((name) => own(name)).join(", ");
 // Says which undos are pending or were dropped, or why a plain retry is of no use.
 function undoNotice(task) {
   const notice = (look, text) => h("p", { key: "undos", class: look }, text);
-  if (task.state === "dead" && task.redrive_from) return notice("notice warn", `The workflow has already acted on its failure, so a retry cannot help. Run it again from the step ${own(task.redrive_from)}.`);
+  if (task.state === "dead" && task.redrive_from) return notice("notice warn", `The workflow has already acted on its failure, so a retry cannot help. Run it again from the step ${own(task.redrive_from)}. ${NEW_KEYS}`);
   if (!task.undos.length) return null;
   if (task.state === "dead") return notice("notice warn", `Pending undos: ${undoNames(task)}. The workflow has not ended: a retry continues it.`);
   if (ENDED.includes(task.state)) return notice("notice warn", `Dropped undos: ${undoNames(task)}.`);
@@ -85,7 +85,7 @@ function acts(page) {
     const told = await (task.state === "dead" && name !== "cancel" && page.canSearch() ? actOnOne(name, task) : act(name, { task: task.id, force: question.force }));
     then();
     return typeof said === "function" ? said(told) : said;
-  }), question.danger ? "danger" : "main");
+  }), question.danger ? "danger" : !question.isUnlikelyToHelp && "main");
   const leave = () => go(queueAt(task.queue, { state: task.state }));
   const hasUndos = task.undos.length > 0;
   const drops = hasUndos ? ` Its pending undos are dropped: ${undoNames(task)}.` : "";
@@ -98,9 +98,10 @@ function acts(page) {
     ];
     if (!page.may("act")) return cancelButtons;
     const step = task.redrive_from;
+    const isUnlikelyToHelp = Boolean(step || page.data.redrives);
     return [
       step && againButton(page, task, { name: step, step }, { isMain: true }),
-      ask("Retry", "redrive", { title: "Retry this task?", text: `It will be queued again, with its retry count reset.${workflow ? " Steps that have completed do not run again." : ""}${task.parent ? CHILDREN : ""}` },
+      ask("Retry", "redrive", { title: "Retry this task?", text: `It will be queued again, with its retry count reset.${workflow ? " Steps that have completed do not run again." : ""}${task.parent ? CHILDREN : ""}`, isUnlikelyToHelp },
         step ? `The task is queued again, but will raise its stored error. Then run it again from ${own(step)}.` : "The task is queued again."),
       cancelButtons,
       ask("Delete", "delete", { title: "Delete this task?", text: `It will be deleted permanently, including its arguments.${drops}`, danger: true }, "The task is deleted.", leave),
