@@ -69,6 +69,8 @@ INTERRUPTED_SUFFIX: Final = "/(interrupted)"
 STEPS_SUFFIX: Final = "+steps"
 # Replaces `STEPS_SUFFIX` if the task has undos or repeats step names, which need a newer worker.
 NEW_STEPS_SUFFIX: Final = "+v5"
+# Replaces both suffixes after a `RedriveKeepingKeys`, because version 0.5.0 ignores key notes.
+KEPT_KEYS_SUFFIX: Final = "+v6"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
 # The maximum characters in the name of a step or signal, and in the key of a signal.
 NAME_SIZE_MAX: Final = 200
@@ -101,6 +103,9 @@ SCOPE_HEADER: Final = "taskq-scope"
 SHIELDED_HEADER: Final = "taskq-shielded"
 # Identifies the notes that record the order of events in a coroutine, which a replay must follow.
 TURN_NOTE_PREFIX: Final = "(turn "
+# Followed by a step's name, this names a *key note*. `RedriveKeepingKeys` leaves such a note in
+# place of a dropped step, to record which call has used the step's idempotency key.
+KEY_NOTE_PREFIX: Final = "(key) "
 # A child's `idempotency_key` is its id XOR the hex value of this header. Because the id is mixed
 # in, a task that copies the child's headers still gets a different key.
 KEY_HEADER: Final = "taskq-key"
@@ -130,6 +135,11 @@ def is_turn_note(kind: str, name: str) -> bool:
     From feature level 5 on, such steps do not count towards `STEP_COUNT_MAX`.
     """
     return kind == "note" and name.rpartition(SEPARATOR)[2].startswith(TURN_NOTE_PREFIX)
+
+
+def is_key_note(kind: str, name: str) -> bool:
+    """Returns whether a step is a key note. Key notes do not count towards `STEP_COUNT_MAX`."""
+    return kind == "note" and name.startswith(KEY_NOTE_PREFIX)
 
 
 def answer_name(signal: str, number: int) -> str:
@@ -664,9 +674,14 @@ class RedriveKeepingKeys(NamedTuple):
     Send it only if nothing has reversed those steps, because other systems will ignore their
     repeated requests.
 
+    A dropped step that has a `digest`, or a small value, leaves a note named `(key) ` plus the
+    step's name. The note has that digest or value, so that a run can tell which call owns the key.
+    The notes stay until a Restart or a RedriveFrom. Later claims append `+v6` to the task's name.
+
     It is refused with `WRONG_STATE` if an undo without `always` has run. It is also refused if it
     would repeat a step from before an earlier RedriveFrom, or a child workflow that is unfinished,
-    has run such an undo, or has changed its keys.
+    has run such an undo, has continued after a failed step, or was itself redriven from a step or
+    restarted.
     """
 
     task_id: TaskId

@@ -307,7 +307,17 @@ def uuid(name: str) -> UUID:
     - `name`: the name of the step that stores the UUID.
     """
     run = workflow_run("uuid")
-    return constant(run, run.names.take(name), UUID, run.host.new_uuid, is_checked=True)
+    name = run.names.take(name)
+    return constant(run, name, UUID, partial(_kept_or_new_uuid, run, name), is_checked=True)
+
+
+def _kept_or_new_uuid(run: Run, name: str) -> UUID:
+    """Returns the UUID from before a redrive that has kept the keys, or otherwise a new UUID."""
+    key_note = run.history.key_notes.get(name)
+    if key_note is None or key_note.value is None:
+        return run.host.new_uuid()
+    kept: UUID = run.steps.value(key_note, schema_of_type(run.codec.plain, UUID))
+    return kept
 
 
 def constant(

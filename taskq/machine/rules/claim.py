@@ -33,10 +33,10 @@ from taskq.machine.live.queue import Queue
 from taskq.machine.live.state import State
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
-from taskq.machine.store.task import BEGUN, LEASED, NEEDS_NEW_WORKER, READY, Task
+from taskq.machine.store.task import BEGUN, HAS_KEPT_KEYS, LEASED, NEEDS_NEW_WORKER, READY, Task
 from taskq.machine.store.tasks import Upcoming
 from taskq.messages.sealed import NAME_SUFFIX, is_encrypted
-from taskq.messages.steps import NEW_STEPS_SUFFIX, STEPS_SUFFIX
+from taskq.messages.steps import KEPT_KEYS_SUFFIX, NEW_STEPS_SUFFIX, STEPS_SUFFIX
 from taskq.messages.terms import Terms
 from taskq.results import Claimed, ClaimedTask, Done
 
@@ -293,7 +293,9 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         # Old workers cannot run resumed workflows or encrypted tasks correctly. A suffix makes the
         # name unknown to those workers, so that they hand the task back without running it.
         name = task.name
-        if task.steps & BEGUN:
+        if task.steps & HAS_KEPT_KEYS:
+            name += KEPT_KEYS_SUFFIX
+        elif task.steps & BEGUN:
             name += NEW_STEPS_SUFFIX if task.steps & NEEDS_NEW_WORKER else STEPS_SUFFIX
         elif "content-type" in headers and is_encrypted(headers):
             suffixed_name = name + NAME_SUFFIX

@@ -35,7 +35,7 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import answers, handing_on, mailbox, signals, undo_log
+from taskq.machine.steps import answers, handing_on, kept_keys, mailbox, signals, undo_log
 from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -61,6 +61,7 @@ from taskq.messages.steps import (
     READ_NAME_COUNT_MAX,
     SEPARATOR,
     SHIELDED_HEADER,
+    is_key_note,
 )
 
 # This many bytes of a step's value use as much of the budget as one further step.
@@ -218,18 +219,25 @@ def _drop(state: State, head: StepsHead) -> bool:
 
     A restart deletes the signals whose positions are in `head.read_signals`. A redrive deletes no
     signals. Both keep the step that stores a cancellation request.
+
+    A drop that keeps the idempotency keys leaves key notes. Any other drop deletes them all.
     """
     if not head.drop_from:
         return True
     memory = state.memory(Workflows)
     read_positions = frozenset(head.read_signals or ())
-    head.cursor = max(head.cursor, head.drop_from - 1)  # The scan begins after the cursor.
+    may_have_key_notes = head.same_key_drops > 0 and state.runs(levels.KEPT_KEYS)
+    if head.keeps_keys or not may_have_key_notes:  # Key notes can lie before the first step.
+        head.cursor = max(head.cursor, head.drop_from - 1)  # The scan begins after the cursor.
     # All steps lie above `head.low`. That bound can rise until the scan leaves a step behind.
     has_kept_nothing = head.cursor <= head.low and not head.kept_to
     for position, step in _next_steps(memory, head, read_positions):
         is_signal = step.kind == SIGNAL
         is_kept_signal = is_signal and position not in read_positions
-        if step.made < head.drop_from or step.kind == CANCEL or is_kept_signal:
+        is_kept = step.made < head.drop_from or step.kind == CANCEL or is_kept_signal
+        if may_have_key_notes and is_key_note(step.kind, step.name):
+            is_kept = head.keeps_keys
+        if is_kept:
             has_kept_nothing = False
             continue
         if is_signal:
@@ -243,6 +251,8 @@ def _drop(state: State, head: StepsHead) -> bool:
         if step.kind == signals.CLOSE and state.runs(levels.MAILBOX):
             head.has_mailbox = True
         memory.remove(state, head, position, step)
+        if head.keeps_keys:
+            kept_keys.leave_key_note(state, head, step)
         if has_kept_nothing:
             # Later scans can start after this position.
             head.low = position

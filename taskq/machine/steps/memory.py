@@ -21,10 +21,13 @@ from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.steps.records import (
     CHECK,
+    CHILD,
     CHORE,
     ERASURE,
+    FUNCTION,
     HEAD,
     LOOK,
+    OK,
     POSITION_SIZE,
     SIGNAL,
     STEP,
@@ -42,7 +45,7 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.store.counters import StepCounts
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HAS_STEPS, Task
-from taskq.messages.steps import READ_NAME_COUNT_MAX, SEPARATOR, is_turn_note
+from taskq.messages.steps import READ_NAME_COUNT_MAX, SEPARATOR, is_key_note, is_turn_note
 from taskq.messages.undos import serial_of
 
 # The number of steps that a scan fetches at a time.
@@ -219,6 +222,7 @@ class Workflows:
             view.create(child_key(head.id, step.child_id), position)
             head.open_children += 1
         _count_step(state, head, step, sign=1)
+        _note_failure(state, head, step)
 
     def resolve(
         self, state: State, head: StepsHead, step: StoredStep, resolved: StoredStep
@@ -234,6 +238,7 @@ class Workflows:
         view.create(STEP + head.id + position, encode_step(resolved))
         view.put(name_key(head.id, step.name), position)
         self._close_child(head, step)
+        _note_failure(state, head, resolved)
         growth = size_of(resolved) - size_of(step)
         head.size += growth
         state.step_counts.add_size(head.phase, growth)
@@ -258,9 +263,11 @@ class Workflows:
             self.timers[step.due_clock].remove(step.due_ms, timer_key_suffix(head.id, step))
         self._close_child(head, step)
         _count_step(state, head, step, sign=-1)
-        # Turn notes record how coroutines were scheduled, and have their own counter.
-        if head.turn_note_count and is_turn_note(step.kind, step.name):
+        # Turn notes and key notes are exempt from the step limit, and have their own counter.
+        if head.turn_note_count and is_exempt(state, step.kind, step.name):
             head.turn_note_count -= 1
+        if position == head.first_failure:
+            head.first_failure = 0
         if head.undo_entry_count:
             # If the step is entry N of the compensation log, that log now ends at entry N - 1.
             serial = serial_of(step.kind, step.name)
@@ -307,6 +314,21 @@ class Workflows:
         if head.open_children:
             head.sweep = max(head.sweep, sweep)  # A higher value is a stricter cancellation.
             self.add_chore(state, head)
+
+
+def is_exempt(state: State, kind: str, name: str) -> bool:
+    """Returns whether a step is a note that does not count towards the step limit."""
+    if is_key_note(kind, name) and state.runs(levels.KEPT_KEYS):
+        return True
+    return is_turn_note(kind, name)
+
+
+def _note_failure(state: State, head: StepsHead, step: StoredStep) -> None:
+    """Updates `first_failure` for the step that was just stored at the last position."""
+    if step.outcome == OK or not step.outcome or head.first_failure:
+        return
+    if step.kind in (FUNCTION, CHILD) and state.runs(levels.KEPT_KEYS):
+        head.first_failure = head.last
 
 
 def _count_step(state: State, head: StepsHead, step: StoredStep, sign: int) -> None:

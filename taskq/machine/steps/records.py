@@ -59,6 +59,8 @@ LOOK: Final = b"1"
 CHECK: Final = b"2"
 TIMERS: Final = {BY_ELAPSED: b"V", BY_WALL: b"W"}
 
+FUNCTION: Final = "step"  # the kind that workers give to a function's result, a time or a UUID
+NOTE: Final[str] = StepKind.NOTE.value
 CHILD: Final[str] = StepKind.CHILD.value
 TIMER: Final[str] = StepKind.TIMER.value
 SIGNAL: Final[str] = StepKind.SIGNAL.value
@@ -235,6 +237,10 @@ class StepsHead:
         # Stored from feature level 6 on. The steps that were created from this position on can be
         # repeated with their idempotency keys (`kept_keys.py`). 0 if nothing was recorded.
         self.keys_from = 0
+        # Whether the latest drop has kept the keys. Only then can the workflow have key notes.
+        self.keeps_keys = False
+        # The position of the first stored failure of a step or child, or 0.
+        self.first_failure = 0
 
     def _init_level_4(self) -> None:
         """Sets the fields that are stored from feature level 4 on."""
@@ -272,7 +278,7 @@ class StepsHead:
 
     def _init_level_5(self) -> None:
         """Sets the fields that are stored from feature level 5 on."""
-        # The number of steps that only record how a coroutine was scheduled (`is_turn_note`).
+        # The number of notes that are exempt from the step limit (`is_turn_note`, `is_key_note`).
         self.turn_note_count = 0
         # The number of steps that record the workflow's compensation (`undo_log.py`).
         self.undo_entry_count = 0
@@ -359,7 +365,7 @@ class StepsHead:
             self.awaited, self.ended_at_wait, self.check_due, self.is_deadlock_victim,
         ]
         # fmt: on
-        level_6: list[Any] = [self.keys_from]
+        level_6: list[Any] = [self.keys_from, self.keeps_keys, self.first_failure]
         if any(level_6):
             return [*counted, *kept_signals, *passed, *read_marks, *mailbox, *level_5, *level_6]
         if any(level_5):
@@ -410,7 +416,7 @@ class StepsHead:
             head.stores_for, head.backlog, head.backlog_wanted = rest[23:26]
             head.awaited, head.ended_at_wait, head.check_due, head.is_deadlock_victim = rest[26:30]
         if len(rest) > 30:
-            head.keys_from = rest[30]
+            head.keys_from, head.keeps_keys, head.first_failure = rest[30:33]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

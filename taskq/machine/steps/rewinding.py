@@ -85,7 +85,7 @@ def redrive_from(state: State, command: RedriveFrom | RedriveKeepingKeys) -> Don
     # `redrive` has queued the task, but it must not run before its steps are dropped.
     leave_waiting(state, task)
     if keeps_keys:
-        head.same_key_drops += 1
+        kept_keys.continue_life(task, head)
     else:
         kept_keys.begin_life(state, head, first)
     begin_drop(state, task, head, first)

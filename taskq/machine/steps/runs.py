@@ -40,7 +40,7 @@ from taskq.machine.rules.outcome import end_lease, record_failure, repeated, rep
 from taskq.machine.steps import backlog, deadlocks, undo_log
 from taskq.machine.steps.answers import answered
 from taskq.machine.steps.children import add_child, note_replaced, redrive_child
-from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.memory import Workflows, is_exempt
 from taskq.machine.steps.records import (
     CANCEL,
     CHILD,
@@ -87,7 +87,6 @@ from taskq.messages.steps import (
     StepsStored,
     Timer,
     Wait,
-    is_turn_note,
     without_children,
 )
 from taskq.messages.undos import RUNNING_STATES, UNDO_STATES
@@ -140,7 +139,7 @@ class _NewSteps:
         self.free_count = 0
         if state.runs(levels.FREE_TURN_NOTES):
             for result in self.results:
-                if is_turn_note(result.kind, result.name):
+                if is_exempt(state, result.kind, result.name):
                     self.free_count += 1
 
     def _read_digests(self, packed: bytes, records: list[Any]) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from taskq.messages.steps import (
+    KEY_NOTE_PREFIX,
     SEPARATOR,
     Step,
     StepKind,
@@ -157,6 +158,8 @@ class History:
         self.steps: dict[str, Step] = {}
         # The names of failed steps that were dropped, so that a redrive repeats them.
         self.dropped: set[str] = set()
+        # The key notes, by the names of the steps that a redrive with the old keys has dropped.
+        self.key_notes: dict[str, Step] = {}
         # A cache of decoded immutable values, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The places at which the cancellation was raised, in order.
@@ -244,7 +247,10 @@ class History:
             self.cancel_points.append(point)
 
     def _add_note(self, note: Step) -> None:
-        if note.value == b"true" and note.name.endswith(PATCHED):
+        if note.name.startswith(KEY_NOTE_PREFIX):
+            name = note.name.removeprefix(KEY_NOTE_PREFIX)
+            self.key_notes[name] = note._replace(name=name)
+        elif note.value == b"true" and note.name.endswith(PATCHED):
             self.patches[note.name] = note
         else:
             self.interruptions.add_if_timer(note)

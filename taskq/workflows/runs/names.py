@@ -11,6 +11,9 @@ If no worker has code that fits, the workflow fails. `check_arguments=False` tur
 There is one exception. A later run may skip an `except` block in which an earlier run stored a
 step, such as `mail`. If the code calls `mail` with other arguments after that block, the workflow
 does not fail. The call gets the next name, `mail #2`.
+
+A name also determines the idempotency key. After a redrive with `--keep-keys`, the digests of the
+dropped steps remain as *key notes*. The same rules then keep a call from getting another call's key.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from taskq.messages.steps import REPEATS_NOTE, Restart, Step
 from taskq.warning import warn_once
 from taskq.workflows.runs.digests import StepCalls
 from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.history import note_of
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -31,6 +35,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger("taskq.worker")
 # This bit of a digest is set if the call was made inside an exception handler.
 _IN_HANDLER = 1
+# The subject of the note that a call has passed over a name because of that name's key note.
+_SKIPPED = "skipped"
 
 
 class StepNames:
@@ -44,6 +50,8 @@ class StepNames:
         # The names whose first call in this run had different arguments than the stored step.
         # Each maps to the name of that step.
         self._changed_first_calls: dict[str, str] = {}
+        # The names whose first call in this run had different arguments than its key note.
+        self._changed_key_owners: set[str] = set()
 
     def take(
         self, name: str, arguments: bytes | None = None, *, check_arguments: bool = True
@@ -75,12 +83,19 @@ class StepNames:
         run = self._run
         if name in self._changed_first_calls:
             raise self._arguments_changed(self._changed_first_calls[name])
+        if name in self._changed_key_owners:
+            raise self._key_was_taken(name)
         is_first_call = name not in self._counts
         digest = self._digest_of(arguments)
         numbered = self._number(name)
         while self._is_of_skipped_handler(numbered, digest):
+            if numbered not in run.history.steps:
+                # A redrive with new keys deletes the key notes, but the numbers must not change.
+                run.exchange.note_once(note_of(numbered, _SKIPPED))
             numbered = self._number(name)
         stored = run.history.steps.get(numbered)
+        if check_arguments and run.history.key_notes:
+            self._check_key_owner(name, numbered, digest)
         if stored is None:
             run.exchange.metadata.digests[numbered] = digest
         elif check_arguments and _differ(stored.digest, digest):
@@ -107,10 +122,45 @@ class StepNames:
 
     def _is_of_skipped_handler(self, name: str, digest: int) -> bool:
         """Returns whether `name` belongs to a step in an `except` block that this run skipped."""
-        stored = self._run.history.steps.get(name)
-        if stored is None or digest & _IN_HANDLER:
+        if digest & _IN_HANDLER:
             return False
+        history = self._run.history
+        stored = history.steps.get(name) or history.key_notes.get(name)
+        if stored is None:
+            # Steps are dropped, and key notes are deleted, only in a later generation.
+            return history.generation > 0 and note_of(name, _SKIPPED) in history.steps
         return is_from_handler(stored) and _differ(stored.digest, digest)
+
+    def _check_key_owner(self, name: str, numbered: str, digest: int) -> None:
+        """Halts the run if a call with a repeated name would get the key of another call."""
+        history = self._run.history
+        key_note = history.key_notes.get(numbered)
+        if key_note is None or not _differ(key_note.digest, digest):
+            return
+        is_repeated = numbered != name or f"{name} #2" in history.key_notes
+        if not is_repeated:
+            self._changed_key_owners.add(name)
+        elif numbered not in history.steps:
+            problem = f"The step {numbered!r} has other arguments than before the redrive"
+            raise self._keys_do_not_fit(f"{problem}, and has not run again.")
+
+    def _key_was_taken(self, name: str) -> Suspended:
+        """Halts a run that repeats a name whose first call has used its key with new arguments."""
+        return self._keys_do_not_fit(
+            f"The step {name!r} has run again with its old key, but with other arguments than "
+            "before the redrive. Other systems may have ignored it."
+        )
+
+    def _keys_do_not_fit(self, problem: str) -> Suspended:
+        """Fails a workflow whose calls do not fit its key notes. Returns the exception to raise."""
+        text = (
+            f"{problem} Its name repeats, so --keep-keys may give one call the idempotency key of "
+            "another. If the calls have the same order as before, give them the option "
+            "check_arguments=False, and redrive the task. Otherwise check what the other systems "
+            "have done. Then finish the work by hand, or redrive from a step without --keep-keys, "
+            "which repeats the work with new keys."
+        )
+        return self._run.fail(NoRetry(text))
 
     def _accept_or_halt(
         self, name: str, numbered: str, stored: Step, *, is_first_call: bool

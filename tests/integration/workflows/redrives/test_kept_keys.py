@@ -167,3 +167,35 @@ def test_an_unfinished_child_workflow_cannot_keep_its_keys(scene):
     assert scene.start(order, broken={"report"}) == "DEAD: mark charge"
     assert scene.redrive_from("payment", keep_keys=True) == "refused"
     assert scene.redrive_from("report", keep_keys=True) == "COMPLETED: mark charge report"
+
+
+def test_a_child_workflow_that_has_continued_after_a_failure_cannot_keep_its_keys(scene):
+    pay = marking(scene, lambda: scene.step("charge"))
+    payment = scene.app.workflow(name="payment", max_retries=0)(pay)
+    order = marking(scene, lambda: payment.options(step="payment").submit().result())
+    scene.start(order, broken={"charge"})
+    assert scene.redrive_from("payment", keep_keys=True) == "refused"
+
+
+def test_a_child_workflow_that_has_run_only_an_undo_with_always_keeps_its_keys(scene):
+    payment = scene.app.workflow(name="payment", max_retries=0)(saga(scene, always=True))
+    order = marking(scene, lambda: payment.options(step="payment").submit().result())
+    scene.start(order, broken={"ship"})
+    assert scene.redrive_from("payment", keep_keys=True).startswith("COMPLETED")
+    assert set(key_counts(scene).values()) == {1}
+
+
+def test_a_child_workflow_whose_failure_a_plain_redrive_has_repaired_keeps_its_keys(scene):
+    @scene.app.workflow(max_retries=0)
+    def payment():
+        scene.step("charge")
+        scene.step("book")
+
+    def order():
+        payment.options(step="payment").submit().result()
+        marking(scene, lambda: scene.step("ship"))()
+
+    scene.start(order, broken={"charge"})
+    scene.redrive(broken={"ship"})
+    assert scene.redrive_from("payment", keep_keys=True).startswith("COMPLETED")
+    assert set(key_counts(scene).values()) == {1}
