@@ -4,7 +4,7 @@ import pytest
 
 import taskq
 from taskq.messages import steps
-from tests.integration.workflows.scene import go
+from tests.integration.workflows.scene import Scene, go
 
 FAILURES = (taskq.StepFailed, taskq.TaskFailed)
 
@@ -179,3 +179,17 @@ def test_a_uuid_keeps_its_value_only_together_with_the_keys(scene, keep_keys, id
     scene.redrive_from("quote", keep_keys=keep_keys)
     assert scene.wake().startswith("COMPLETED")
     assert len(ids) == id_count
+
+
+def test_an_encrypted_uuid_keeps_its_value(broker):
+    ids = set()
+
+    def trip():
+        ids.add(taskq.uuid("id"))
+        scene.step("book")
+
+    with taskq.App(broker.url, codec=taskq.Encrypted([taskq.Encrypted.create_key()])) as app:
+        scene = Scene(app, broker)
+        scene.start(trip, broken={"book"})
+        assert scene.redrive_from("id", keep_keys=True) == "COMPLETED: book"
+    assert len(ids) == 1

@@ -4,7 +4,15 @@ import pytest
 
 from taskq import commands
 from taskq.machine.steps import memory
-from taskq.messages.steps import GRAPH_NAME, RedriveFrom, Restart, StepResult, Timer, Wait
+from taskq.messages.steps import (
+    GRAPH_NAME,
+    RedriveFrom,
+    RedriveKeepingKeys,
+    Restart,
+    StepResult,
+    Timer,
+    Wait,
+)
 from tests.unit.machine.steps.runs import HOUR, code
 
 ERROR = StepResult("b", error_type="OSError", error="no")
@@ -130,3 +138,24 @@ def test_a_restart_is_refused_as_a_submit_would_be(runs):
     assert code(runs.do(Restart(*runs.start()[:2], b"x" * 11))) == "PAYLOAD_TOO_LARGE"
     runs.submit(name=GRAPH_NAME)
     assert code(runs.do(Restart(*runs.run()[:2]))) == "INVALID_REQUEST"
+
+
+def test_a_long_drop_that_keeps_the_keys_leaves_key_notes_for_newer_workers(runs, monkeypatch):
+    monkeypatch.setattr(memory, "WORK_MAX", 3)
+    names = [f"id {number}" for number in range(10)]
+    run = runs.start()
+    runs.put(run, *[StepResult(name, value=b"1") for name in names])
+    runs.put(run, StepResult("large", value=bytes(1000)))
+    runs.bury(run)
+
+    runs.do(RedriveKeepingKeys(run.task_id))
+    runs.settle()
+    run = runs.run()
+    assert run.name.endswith("+v6")
+    assert list(runs.steps(run.task_id)) == [f"(key) {name}" for name in names]
+
+    runs.put(run, "a", "b")
+    runs.bury(run)
+    runs.do(RedriveFrom(run.task_id, "b"))
+    runs.settle()
+    assert list(runs.steps(run.task_id)) == ["a"]
