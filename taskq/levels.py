@@ -247,6 +247,8 @@ VOLUMES = 6
 ERROR_IN_EXPIRY = 6
 # A redrive from a step can keep the idempotency keys. A workflow records which steps allow that.
 KEPT_KEYS = 6
+# A parent's redrive can resume a dead child workflow although the child's arguments have changed.
+UNCHECKED_CHILDREN = 6
 
 
 class Build(NamedTuple):

@@ -101,6 +101,8 @@ GRAPH_NAME: Final = "taskq.graph"
 SCOPE_HEADER: Final = "taskq-scope"
 # A child with this header is not cancelled with its parent, unless the cancellation is forced.
 SHIELDED_HEADER: Final = "taskq-shielded"
+# A child with this header resumes the dead child of a dropped step, even with another payload.
+ANY_PAYLOAD_HEADER: Final = "taskq-any-payload"
 # Identifies the notes that record the order of events in a coroutine, which a replay must follow.
 TURN_NOTE_PREFIX: Final = "(turn "
 # Followed by a step's name, this names a *key note*. `RedriveKeepingKeys` leaves such a note in
@@ -246,7 +248,8 @@ class Child(NamedTuple):
     unique key is taken.
 
     The step may replace a dropped step whose child is dead. If that child has the same queue, name
-    and payload, it is redriven under its existing id, and no new task is submitted.
+    and payload, it is redriven under its existing id, and no new task is submitted. From feature
+    level 6 on, the payloads are not compared if `task` has the header `taskq-any-payload`.
     """
 
     name: StepName

@@ -34,6 +34,7 @@ from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, 
 from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
+    ANY_PAYLOAD_HEADER,
     KEY_HEADER,
     SEPARATOR,
     SHIELDED_HEADER,
@@ -121,6 +122,9 @@ def start(
                 task = task._replace(id=run.host.new_id())
             key_name = key_names[name] if key_names else name
             task = with_key(run, task, name, key_name)
+        if name in run.names.unchecked_repeats and run.definition.is_workflow(task.name):
+            # A new child workflow would repeat the old one's steps with new idempotency keys.
+            task = _with_header(task, ANY_PAYLOAD_HEADER, "1")
         if undos_may_follow:  # Any compensation has to wait until this child has stopped.
             task = _with_header(task, BEFORE_UNDOS_HEADER, "1")
         children.append(Child(name, task))

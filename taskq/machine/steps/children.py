@@ -110,7 +110,9 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
     child_head = memory.read_head(task.id)
     # A child that restarts itself replaces its payload, so the payloads cannot be compared then.
     has_restarted = child_head is not None and child_head.has_restarted
-    if not has_restarted and state.tasks.payload_of(task) != requested.payload:
+    is_unchecked = steps.ANY_PAYLOAD_HEADER in requested.headers
+    accepts_any_payload = has_restarted or (is_unchecked and state.runs(levels.UNCHECKED_CHILDREN))
+    if not accepts_any_payload and state.tasks.payload_of(task) != requested.payload:
         return False
     if task.queue != requested.queue or task.name != requested.name:
         return False

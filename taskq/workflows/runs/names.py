@@ -13,7 +13,7 @@ step, such as `mail`. If the code calls `mail` with other arguments after that b
 does not fail. The call gets the next name, `mail #2`.
 
 A name also determines the idempotency key. After a redrive with `--keep-keys`, the digests of the
-dropped steps remain as *key notes*. The same rules then keep a call from getting another call's key.
+dropped steps remain as *key notes*. The same rules then keep each key with its own call.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ class StepNames:
     def __init__(self, run: Run) -> None:
         self._run = run
         self.calls = StepCalls()
+        # The numbered names of the calls with `check_arguments=False` that a redrive repeats.
+        self.unchecked_repeats: set[str] = set()
         # Maps each name in use to its highest number so far, such as 2 for `mail` after `mail #2`.
         self._counts: dict[str, int] = {}
         # The names whose first call in this run had different arguments than the stored step.
@@ -96,6 +98,8 @@ class StepNames:
         stored = run.history.steps.get(numbered)
         if check_arguments and run.history.key_notes:
             self._check_key_owner(name, numbered, digest)
+        if not check_arguments and numbered in run.history.dropped:
+            self.unchecked_repeats.add(numbered)
         if stored is None:
             run.exchange.metadata.digests[numbered] = digest
         elif check_arguments and _differ(stored.digest, digest):
@@ -158,7 +162,7 @@ class StepNames:
             "another. If the calls have the same order as before, give them the option "
             "check_arguments=False, and redrive the task. Otherwise check what the other systems "
             "have done. Then finish the work by hand, or redrive from a step without --keep-keys, "
-            "which repeats the work with new keys."
+            "which repeats even their finished work with new keys."
         )
         return self._run.fail(NoRetry(text))
 
