@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -18,7 +19,13 @@ from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
 from taskq.errors import NotFound
 from taskq.limits import KIB
-from taskq.messages.steps import INTERRUPTED_SUFFIX, SEPARATOR, ReadSteps
+from taskq.messages.steps import (
+    INTERRUPTED_SUFFIX,
+    KEY_NOTE_PREFIX,
+    SEPARATOR,
+    ReadSteps,
+    is_key_note,
+)
 from taskq.messages.undos import FINISHED_STATES, UndoEntry, UndoState, decode_entry, serial_of
 from taskq.results import TaskState
 from taskq.workflows.runs.history import CHILD, GATHER, INTERRUPTION, OK, SIGNAL, STEP, UNTYPED_STEP
@@ -101,6 +108,9 @@ class StoredWork:
         repeated = self._listed(step for step in finished if step.made >= first)
         kept = self._listed(step for step in finished if step.made < first)
         text = f"repeats finished work: {repeated or 'nothing'}. It keeps: {kept or 'nothing'}."
+        earlier = self._listed(self._unrepeated_work())
+        if earlier:
+            text += f" It may also repeat work from before the last redrive: {earlier}."
         workflows = self._listed(step for step in self.failures_from(name) if step.child_has_steps)
         if workflows:
             text += f" These failed child workflows repeat all their steps: {workflows}."
@@ -108,6 +118,13 @@ class StoredWork:
         if errors:
             text += f" These steps raise their stored errors again: {errors}."
         return text
+
+    def _unrepeated_work(self) -> list[StepStatus]:
+        """Returns the work that a redrive with the old keys has dropped, but not yet repeated."""
+        stored_names = {step.name for step in self.task.steps}
+        notes = (step for step in self.task.steps if is_key_note(step.kind, step.name))
+        dropped = (replace(note, name=note.name.removeprefix(KEY_NOTE_PREFIX)) for note in notes)
+        return [step for step in dropped if step.name not in stored_names]
 
     def after(self, failure: StepStatus) -> str:
         """Lists the work, including undos, that has ended after a failure."""

@@ -3,6 +3,7 @@
 import asyncio
 import re
 import shlex
+from contextlib import suppress
 
 import pytest
 
@@ -347,3 +348,17 @@ def test_keep_keys_is_listed_for_a_child_that_has_only_cleaned_up(scene, redrive
     start_marked_parent(scene, export, broken={"copy"})
     assert list(choices_in(redrive())) == ["--from child", "--from child --keep-keys"]
     assert redrive("dead redrive ID --from child --keep-keys").exit_code == 0
+
+
+def test_the_advice_names_work_that_a_redrive_with_the_old_keys_has_not_reached(scene, redrive):
+    def pay_all():
+        for seller in ("ann", "bob", "cy"):
+            with suppress(library.StepFailed):
+                library.step("invoice", scene.do, f"invoice-{seller}")
+                library.step("pay", scene.do, f"pay-{seller}")
+        raise library.NoRetry("an invoice has failed")
+
+    scene.start(pay_all, broken={"invoice-ann"})
+    scene.redrive_from("invoice", keep_keys=True)  # It stops at Ann's payment.
+    advice = " ".join(redrive().stderr.split())
+    assert "work from before the last redrive: invoice (2 times), pay (2 times)." in advice
