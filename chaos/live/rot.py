@@ -127,6 +127,11 @@ def _anywhere(content: bytes, chance: random.Random) -> int | None:
     return chance.randrange(len(content))
 
 
+def _before_final_newline(content: bytes, chance: random.Random) -> int | None:
+    """Anywhere in the text of a JSON file, which stays valid without its final newline."""
+    return chance.randrange(len(content.rstrip()))
+
+
 def _footer(content: bytes, chance: random.Random) -> int | None:
     return len(content) - chance.randint(1, min(FOOTER_SIZE, len(content)))
 
@@ -185,4 +190,4 @@ WITNESS = Place("a slot of the witness", "witness", _slot)
 LAST_BLOCK = Place("state: the last block of a table", "state/*.ldb", _last_block)
 PLACES = (*LOG_PLACES, *STATE_PLACES, LAST_BLOCK, WITNESS)
 # Who the node is. Damaged, it is refused: nobody can tell whose data that is.
-IDENTITY = Place("the identity", "node.json", _anywhere)
+IDENTITY = Place("the identity", "node.json", _before_final_newline)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from pathlib import Path
 
@@ -124,3 +125,12 @@ def test_a_cut_file_ends_there(folder: Path) -> None:
 def test_where_there_is_no_such_file_nothing_is_done(tmp_path: Path) -> None:
     for place in PLACES:
         assert damage(tmp_path, place, FLIP, random.Random(1)) is None
+
+
+def test_a_cut_identity_is_never_valid_json(folder: Path) -> None:
+    for seed in range(20):
+        (folder / "node.json").write_bytes(b"{}\n")
+        done = damage(folder, IDENTITY, CUT, random.Random(seed))
+        assert done is not None
+        with pytest.raises(json.JSONDecodeError):
+            json.loads(done.path.read_bytes())
