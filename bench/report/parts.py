@@ -80,7 +80,7 @@ PARTS = (
     _table("workflows", "fan-out", 3, compared.fan_out),
     _table("workflows", "talking", 1, compared.talking),
     _table("speed", "asks", 2, speed.asks),
-    _table("speed", "children", 2, speed.children),
+    _table("speed", "children", 6, speed.children),
     _table("speed", "batches-10k", 3, speed.large_batches),
     _table("speed", "many-queues", 4, speed.many_queues),
     _table("speed", "one-at-a-time", 1, speed.one_at_a_time),
