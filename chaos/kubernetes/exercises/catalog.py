@@ -251,10 +251,11 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from 0.2.0 (kustomize), 0.3.0 (Argo) or 0.4.0 (Helm); then the feature level is raised",
+    "from 0.2.0 (kustomize), 0.3.0 (Argo), 0.4.0 (Flux) or 0.5.0 (Helm); then the feature level is"
+    " raised",
     _upgrade,
     ("feature level is being raised",),
-    forms=("kustomize", "helm", "argo-pruning"),
+    forms=("kustomize", "helm", "post-renderer", "argo-pruning"),
 )
 # In the order in which they run. After `dead-machine` two nodes share a machine, and after
 # `restore` there is no load.

@@ -35,6 +35,7 @@ class PostRendered(Helm):
     """Helm with kustomize as its post-renderer, which Flux always has."""
 
     form = "post-renderer"
+    previous = "0.4.0"
 
     def _upgrade(self, more: dict[str, Any], *options: str, chart: Path = CHART) -> None:
         folder = self.home / "plugins/kustomize"
