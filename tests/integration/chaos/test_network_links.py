@@ -178,7 +178,9 @@ with namespaces.Namespaces() as ground:
     mend = ground.links.worsen([("n1", "n2")], delay_secs=9, jitter_secs=0, loss=0)
     held = subprocess.Popen([*ground.inside("n1"), "sleep", "1000"], start_new_session=True)
     print(ground.inside("n1")[1].partition("=")[2], held.pid, flush=True)
-    time.sleep(1000)
+    # Python handles a signal that arrives just before a sleep only when that sleep has ended.
+    for _ in range(10_000):
+        time.sleep(0.1)
 """
 
 
