@@ -3,6 +3,7 @@
 # has no engine, or reaches no image registry.
 #
 #   docker-engine.sh                 starts the engine, as root; a second run does nothing
+#   docker-engine.sh python VERSION  the same, with the base image of another Python, such as 3.11
 #   docker-engine.sh run COMMAND...  runs a command where it reaches containers and published ports
 #   docker-engine.sh stop            stops the engine and its containers
 #
@@ -13,7 +14,6 @@
 set -euo pipefail
 
 PYTHON_VERSION=$(cat "$(dirname "$0")/../.python-version")
-BASE_IMAGE=${BASE_IMAGE:-python:$PYTHON_VERSION-slim-bookworm}
 STATE=${STATE:-/var/tmp/docker-engine}
 START_SECS=60
 engine=$(cat "$STATE/dockerd.pid" 2>/dev/null || true)
@@ -27,6 +27,7 @@ install_packages() {
 
 case ${1:-} in
     "") ;;
+    python) PYTHON_VERSION=${2:?needs a version of Python} ;;
     run)
         if ours_runs && [ "$(id -u)" = 0 ]; then exec nsenter --target "$engine" --net "${@:2}"; fi
         exec "${@:2}" ;;
@@ -34,8 +35,9 @@ case ${1:-} in
         if ours_runs; then kill "$engine"; fi
         while ours_runs; do sleep 0.2; done
         exit ;;
-    *) sed -n '5,7s/^# *//p' "$0" >&2; exit 2 ;;
+    *) sed -n '5,8s/^# *//p' "$0" >&2; exit 2 ;;
 esac
+BASE_IMAGE=${BASE_IMAGE:-python:$PYTHON_VERSION-slim-bookworm}
 mkdir -p "$STATE"
 
 # 1. The engine; docker-compose, where `docker compose` is not part of it.

@@ -5,6 +5,7 @@ No image registry is involved.
 
 from __future__ import annotations
 
+import re
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -15,6 +16,9 @@ from chaos.kubernetes import lab
 from chaos.live.released import RELEASES
 
 BUILD_SECS = 1800.0
+ENGINE_SCRIPT = lab.ROOT / "chaos/docker-engine.sh"
+# Finds the version of Python in the base image of a Dockerfile.
+BASE_PYTHON = re.compile(r"ARG BASE_IMAGE=python:([\d.]+)")
 CTR = ("ctr", "--namespace", "k8s.io", "images")
 
 
@@ -32,8 +36,11 @@ def build_release(version: str) -> str:
     """Builds a released version as pure Python, and returns the image's name. Raises Failed."""
     name = f"taskq:{version}"
     with tempfile.TemporaryDirectory(prefix="taskq-previous-") as folder:
-        unpack(version, Path(folder))
-        _build(Path(folder), name, "--build-arg", "TASKQ_BUILD=pure")
+        tree = Path(folder)
+        unpack(version, tree)
+        (python_version,) = BASE_PYTHON.findall((tree / "Dockerfile").read_text("utf-8"))
+        lab.call(ENGINE_SCRIPT, "python", python_version, timeout_secs=BUILD_SECS)
+        _build(tree, name, "--build-arg", "TASKQ_BUILD=pure")
     return name
 
 
@@ -62,14 +69,13 @@ def load(name: str) -> None:
 @contextmanager
 def engine() -> Iterator[None]:
     """Starts a Docker engine and stops it afterwards, unless one is running. Raises Failed."""
-    script = lab.ROOT / "chaos/docker-engine.sh"
     asked = subprocess.run(["sh", "-c", "docker info"], capture_output=True, check=False)
     try:
-        lab.call(script, timeout_secs=BUILD_SECS)
+        lab.call(ENGINE_SCRIPT, timeout_secs=BUILD_SECS)
         yield
     finally:
         if asked.returncode:
-            lab.call(script, "stop")
+            lab.call(ENGINE_SCRIPT, "stop")
 
 
 def _build(tree: Path, name: str, *options: str) -> None:
