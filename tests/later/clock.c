@@ -1,9 +1,9 @@
 /* The calendar of a process and its children is ahead by TEST_DAYS_AHEAD days.
 
-   Only what asks for the date is told another one. Waits go by the monotonic clock, which stays real,
-   and the dates of files are the machine's. */
+   The monotonic clock, the lengths of waits and the dates of files stay real. */
 
 #define _GNU_SOURCE
+#include <semaphore.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -34,4 +34,11 @@ time_t time(time_t *place) {
     clock_gettime(CLOCK_REALTIME_COARSE, &now);
     if (place) *place = now.tv_sec;
     return now.tv_sec;
+}
+
+/* Some builds of Python wait for a lock until a date, which the kernel compares with the real one. */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+    struct timespec real_deadline = *deadline;
+    real_deadline.tv_sec -= ahead;
+    return sem_clockwait(semaphore, CLOCK_REALTIME, &real_deadline);
 }
