@@ -25,7 +25,8 @@ def check(folder: Path, programs: Iterable[str]) -> None:
         raise click.ClickException(
             f"{folder} lacks {', '.join(missing)}. Use --no-peers, or install the peers:\n"
             f"  micromamba create -p {folder} -c conda-forge 'rabbitmq-server>=4' redis-server\n"
-            f"and copy nats-server 2.10 or newer, from nats.io or from Debian, into {folder}/bin"
+            "and copy nats-server 2.15 or newer, from nats.io or from Debian unstable,"
+            f" into {folder}/bin"
         )
 
 
