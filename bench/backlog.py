@@ -28,7 +28,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
 from bench.harness.broker import Cluster
-from bench.harness.earlier import ROOT, cluster_of, export
+from bench.harness.earlier import ROOT, cluster_of, tree_of
 from bench.report.record import finish
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
@@ -161,7 +161,7 @@ class Load:
 @click.option("--due-within", default=0, help="They are scheduled, and all due within so many s.")
 @click.option("--memory-max", default=0, help="Hard limit of each node in MiB (root only).")
 @click.option("--kills", default=7, show_default=True, type=click.IntRange(1), help="Restarts.")
-@click.option("--against", metavar="COMMIT", help="Measure nodes of this commit, too.")
+@click.option("--against", help="A commit (pure Python) or folder to compare with.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(
     tasks: int,
@@ -181,7 +181,8 @@ def main(
         trees = [ROOT]
         if against:
             home = stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-before-"))
-            trees.append(export(against, Path(home, "sources")))
+            against, tree = tree_of(against, Path(home))
+            trees.append(tree)
         rows: dict[Cluster, dict[str, Any]] = {}
         for tree in trees:
             cluster = stack.enter_context(cluster_of(tree, nodes, SETTINGS, memory_max))
