@@ -27,7 +27,7 @@ class Call:
     `kind`: submit, claim, complete, fail, release, extend, heartbeat, cancel, status, deregister.
     `outcome`: ok (`reply`), refused (`code`: certainly not carried out by this call), unknown (may
     have been carried out, or may still be), open (not over). Members of a batch are calls of their
-    own with the times of the batch.
+    own with the times of the batch. `error`: the client's message, if the call has failed.
     """
 
     kind: str
@@ -37,6 +37,7 @@ class Call:
     outcome: str = OPEN
     code: str = ""
     reply: dict[str, Any] = field(default_factory=dict)
+    error: str = ""
 
     @property
     def ok(self) -> bool:

@@ -87,6 +87,8 @@ async def _alone(request: Awaitable[Any]) -> list[Any]:
 
 
 def _settle(call: Call, answer: Any, read: Callable[[Any], dict[str, Any]]) -> None:
+    if isinstance(answer, TaskqError):
+        call.error = str(answer)
     if isinstance(answer, OutcomeUnknown):
         call.outcome = UNKNOWN
     elif isinstance(answer, RequestRefused):

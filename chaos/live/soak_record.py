@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
+from chaos.live.unserved import by_fault
 from chaos.page import reached
 from chaos.record import spread
 from chaos.stamp import stamp
@@ -53,6 +54,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "repeats": soak.repeat_count,
         "bursts": soak.bursts,
         "failed": len(soak.failed),
+        "failed_by_fault": by_fault(soak.failed, soak.strikes),
         "workflows": soak.workflows,
         "features": soak.features,
         "reached": reached(soak.features, soak.workflows, volumes),

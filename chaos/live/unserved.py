@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
 from chaos.history import REFUSED, UNKNOWN, Call, History
 from chaos.live.recorder import NOT_SENT
+from chaos.live.strikes import Strike
 from taskq.errors import ErrorCode
 
 # A call that ends so has found no service.
@@ -20,3 +24,14 @@ def without_service(history: History, *, planned: bool = False) -> list[Call]:
         if call.outcome == UNKNOWN or (call.outcome == REFUSED and call.code in _CODES)
         if planned or call.args["queue"] == "probe"
     ]
+
+
+def by_fault(failed: Sequence[Call], strikes: Sequence[Strike]) -> dict[str, dict[str, Any]]:
+    """Groups failed calls by the latest fault. Each group has its count and its first error."""
+    groups: dict[str, dict[str, Any]] = {}
+    for call in failed:
+        faults = [f"{strike.fault}@{strike.target}" for strike in strikes if strike.at <= call.end]
+        latest = faults[-1] if faults else "no fault"
+        group = groups.setdefault(latest, {"count": 0, "first_error": call.error})
+        group["count"] += 1
+    return groups

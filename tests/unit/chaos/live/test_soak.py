@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.history import Call
 from chaos.live.bounded import GAUGES, MIB, unbounded, use_of
 from chaos.live.nemeses import Aim
 from chaos.live.soak import Soak
@@ -148,6 +149,22 @@ def test_the_line_and_the_report_of_a_soak(soak: Soak) -> None:
     shown = render(soak, row)
     assert shown.count("<polyline") == 2 + 2 + 2
     assert "Memory (RssAnon)" in shown
+
+
+def test_failed_probes_are_recorded_with_the_latest_fault_and_their_error(soak: Soak) -> None:
+    soak.strikes = [
+        Strike("kill", "leader", ("n1",), at=10.0, wall=0.0),
+        Strike("full disk", "all", ("n1", "n2", "n3"), at=20.0, wall=0.0),
+    ]
+    soak.failed = [
+        Call("submit", start=1.0, args={}, end=2.0, error="no leader"),
+        Call("submit", start=19.0, args={}, end=21.0, error="the disk is full"),
+        Call("submit", start=22.0, args={}, end=23.0, error="the disk is still full"),
+    ]
+    assert row_of(soak)["failed_by_fault"] == {
+        "no fault": {"count": 1, "first_error": "no leader"},
+        "full disk@all": {"count": 2, "first_error": "the disk is full"},
+    }
 
 
 def test_the_report_and_the_page_show_both_peaks_and_the_bursts(soak: Soak) -> None:
