@@ -81,7 +81,7 @@ def _strike(round_: Round, strike: Strike) -> dict[str, Any]:
 def kept(row: Mapping[str, Any]) -> dict[str, Any]:
     """The line for results/chaos.jsonl: what the page and later campaigns need of `row`."""
     names = ["when", "version", "commit", "machine", "form", "nodes", "seed", "wall_secs"]
-    names += ["lost", "doubled", "rules", "first_violations", "load_average"]
+    names += ["lost", "doubled", "rules", "first_violations", "failed_by_fault", "load_average"]
     volumes = {"strikes with volumes": row["strikes_with_volumes"]}
     outcomes = [each for calls in row["calls"].values() for each in calls.values()]
     each_strike = ("fault", "target", "gap", "without")
