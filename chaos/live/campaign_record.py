@@ -37,7 +37,7 @@ def row_of(round_: Round) -> dict[str, Any]:
         "equipped": round_.equipped,
         "settings": round_.all_settings,
         "struck": [str(aim) for aim in round_.struck],
-        "missed": [f"{one.fault}@{one.target}: {one.missed}" for one in round_.missed],
+        "missed": [f"{one.aim}: {one.missed}" for one in round_.missed],
         "strikes": [_strike(round_, one) for one in round_.strikes],
         "calls": {kind: dict(sorted(each.items())) for kind, each in sorted(outcomes.items())},
         "tasks": dict(final.states) if final else {},

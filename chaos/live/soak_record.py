@@ -38,9 +38,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "load_average": [min(soak.load_averages), max(soak.load_averages)]
         if soak.load_averages
         else [],
-        "strikes": dict(
-            sorted(Counter(f"{one.fault}@{one.target}" for one in soak.strikes).items())
-        ),
+        "strikes": dict(sorted(Counter(str(one.aim) for one in soak.strikes).items())),
         "gap": spread(one.gap(soak.acks) for one in soak.strikes),
         "whole": spread(one.whole - one.at for one in soak.strikes),
         "submitted": len(account.acknowledged),

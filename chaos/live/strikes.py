@@ -14,6 +14,7 @@ from math import inf, isinf
 from chaos.history import Kill
 from chaos.live.cluster import LiveCluster
 from chaos.live.gaps import first_after, longest_gap
+from chaos.live.nemeses import Aim
 from chaos.live.nemesis import Missed, Nemesis, Scene, always_ready
 from chaos.live.probe import Probe
 from chaos.live.recorder import Recorder
@@ -52,6 +53,11 @@ class Strike:
     had_volumes: bool = False
 
     @property
+    def aim(self) -> Aim:
+        """The fault and its target."""
+        return Aim(self.fault, self.target)
+
+    @property
     def until(self) -> float:
         """The end of what the fault itself did to the service; the return of those that were harmed
         comes after it, where there was service without them."""
@@ -69,7 +75,7 @@ class Strike:
         """A line for people, just after it: the next acknowledgement may still be on its way."""
         gap, whole = self.gap([*acks, time.monotonic()]), self.whole - self.at
         at = time.strftime("%H:%M:%S", time.gmtime(self.wall))
-        told = f"{at} {self.fault}@{self.target} ({', '.join(self.nodes)}): "
+        told = f"{at} {self.aim} ({', '.join(self.nodes)}): "
         told += f"{gap * 1000:.0f} ms without service, whole after {whole:.1f} s"
         return told + (f"; does not count, {self.missed}" if self.missed else "")
 

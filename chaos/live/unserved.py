@@ -30,7 +30,7 @@ def by_fault(failed: Sequence[Call], strikes: Sequence[Strike]) -> dict[str, dic
     """Groups failed calls by the latest fault. Each group has its count and its first error."""
     groups: dict[str, dict[str, Any]] = {}
     for call in failed:
-        faults = [f"{strike.fault}@{strike.target}" for strike in strikes if strike.at <= call.end]
+        faults = [str(strike.aim) for strike in strikes if strike.at <= call.end]
         latest = faults[-1] if faults else "no fault"
         group = groups.setdefault(latest, {"count": 0, "first_error": call.error})
         group["count"] += 1
