@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from chaos.live.node import START_SECS
+
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, ConsoleMessage, Page, Request
 
@@ -53,6 +55,8 @@ def looking(browser: Browser, url: str, **options: Any) -> Iterator[Page]:
     page.on("pageerror", lambda error: flaws.append(str(error)))
     page.on("console", note_policy_violation)
     page.on("request", note_foreign_request)
+    # A node serves before its gateway has started. Until then, the port only queues connections.
+    context.request.get(base_url, timeout=START_SECS * 1000)
     page.goto(url)
     try:
         yield page
