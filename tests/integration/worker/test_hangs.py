@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import signal
 import subprocess
@@ -98,7 +99,7 @@ def register(app: taskq.App, name: str, method: Callable[[], Any], **options: An
     def function() -> None:
         method()
 
-    is_async = asyncio.iscoroutinefunction(method)
+    is_async = inspect.iscoroutinefunction(method)
     return app.task(name=name, **options)(coroutine if is_async else function)
 
 
