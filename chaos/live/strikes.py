@@ -119,7 +119,7 @@ class Striker:
         strike.silent, strike.planned = nemesis.silent, nemesis.planned
         strike.had_volumes = any(volumes_in(self._cluster.nodes[node].folder) for node in nodes)
         in_flight = self._recorder.in_flight()
-        kill = Kill(strike.at, name or f"{nemesis.name}@{target}", in_flight, served=True)
+        kill = Kill(strike.at, name or str(strike.aim), in_flight, served=True)
         if nemesis.clock != (1.0, 1.0) or nemesis.clock_jump_secs:
             kill.clock = [*nemesis.clock, nemesis.clock_jump_secs]
         self._recorder.history.kills.append(kill)
