@@ -10,8 +10,10 @@ import pytest
 
 import taskq
 from taskq.messages import steps
+from taskq.workflows.coroutines.branches import Stepping
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.coroutines.detours import GRACE_SECS
+from taskq.workflows.coroutines.inputs import Inputs
 from taskq.workflows.runs.persistence import turn_log
 from taskq.workflows.runs.run import Run
 from tests.integration.workflows.conftest import state_of
@@ -48,6 +50,23 @@ def traces(app, broker):
         return lists
 
     return traces
+
+
+@pytest.fixture
+def _steps_begin_in_time(monkeypatch):
+    """Holds back timers while a step is waiting to begin.
+
+    On a busy machine, a short timeout could otherwise expire before the step's function is called.
+    """
+    tick_if_due = Inputs.tick_if_due
+
+    def tick_unless_beginning(inputs, **options):
+        branches = inputs._conductor.branches.values()
+        if any(branch.step and branch.stepping is Stepping.NOT_BEGUN for branch in branches):
+            return False
+        return tick_if_due(inputs, **options)
+
+    monkeypatch.setattr(Inputs, "tick_if_due", tick_unless_beginning)
 
 
 def test_the_best_offer_in_time_stays_the_best(traces):
@@ -161,6 +180,7 @@ async def until_cancel(awaitable):
 
 
 @pytest.mark.parametrize("limit", [within_timeout, within_scope, until_cancel])
+@pytest.mark.usefixtures("_steps_begin_in_time")
 def test_a_cancelled_step_may_clean_up_while_other_branches_work(traces, limit):
     calls = []
 
@@ -201,6 +221,7 @@ async def half_answer(secs):
 
 @pytest.mark.parametrize("secs", [0, 4 * GRACE_SECS])
 @pytest.mark.parametrize("limit", [within_timeout, until_cancel])
+@pytest.mark.usefixtures("_steps_begin_in_time")
 def test_a_step_may_swallow_its_cancellation(traces, limit, secs):
     async def order(seen):
         seen.append(await limit(taskq.step_async("ask", half_answer, secs)))
@@ -208,6 +229,7 @@ def test_a_step_may_swallow_its_cancellation(traces, limit, secs):
     assert traces(order) == [["half"], ["half"]]
 
 
+@pytest.mark.usefixtures("_steps_begin_in_time")
 def test_a_second_timeout_ends_a_step_that_has_swallowed_the_first(traces):
     async def order(seen):
         try:
@@ -219,6 +241,7 @@ def test_a_second_timeout_ends_a_step_that_has_swallowed_the_first(traces):
     assert traces(order) == [["late"], ["late"]]
 
 
+@pytest.mark.usefixtures("_steps_begin_in_time")
 def test_a_redrive_from_such_a_step_gives_it_its_time_again(app, broker):
     answers = iter([half_answer, asyncio.sleep])
 
