@@ -520,7 +520,7 @@ def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list
     # Collect the steps whose functions would not be called: those that get a result at once, like
     # `taskq.now`, and those that were interrupted or cancelled in an earlier run.
     skipped = replay.stored | history.interruptions.notes.keys()
-    skipped |= {point.place for point in history.cancel_points}
+    skipped |= {history.place_of(point) for point in history.cancel_points}
     begun = set(replay.started)
     # A wait is stored only when it ends, so even an unchanged wait looks like a new step. Count the
     # replay's last wait as new only if the real task was waiting for something that the replay

@@ -245,6 +245,19 @@ class History:
         if not self.cancel_points or point > self.cancel_points[-1]:
             self.cancel_points.append(point)
 
+    def place_of(self, point: CancelPoint) -> str:
+        """Returns the place at which a run of this generation reaches a cancel point.
+
+        After a redrive, a step no longer waits for its old retry timers. A point at such a timer
+        moves to the beginning of the step, unless the step has been run since.
+        """
+        retry = RETRY_TIMER.search(point.place)
+        if retry is None:
+            return point.place
+        name = point.place[: retry.start()]
+        is_current = point.place == retry_timer(name, self.generation, int(retry[1]))
+        return point.place if is_current or name in self.steps else name
+
     def _add_note(self, note: Step) -> None:
         if note.name.startswith(KEY_NOTE_PREFIX):
             name = note.name.removeprefix(KEY_NOTE_PREFIX)

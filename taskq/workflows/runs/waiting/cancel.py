@@ -326,7 +326,7 @@ class Cancel:
         """Returns the place of the next stored cancel point, or None if there is none."""
         count = len(self._raised)
         points = self._history.cancel_points
-        return points[count].place if count < len(points) else None
+        return self._history.place_of(points[count]) if count < len(points) else None
 
     # --- raising ----------------------------------------------------------------------------------
 
