@@ -58,7 +58,7 @@ FEATURES = {
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
 # The highest level of each released version. These levels never change again.
-RELEASED_LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.3.0": 3, "0.4.0": 4, "0.5.0": 5}
+RELEASED_LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.3.0": 3, "0.4.0": 4, "0.5.0": 5, "0.6.0": 6}
 # The level for new behaviour. Its first use adds it to `FEATURES`.
 LEVEL_UNRELEASED = max(RELEASED_LEVELS.values()) + 1
 # The level that is assumed if a stored state does not record one.

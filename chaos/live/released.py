@@ -81,6 +81,7 @@ RELEASES = {
         Release("0.3.0", "7febf5cb"),
         Release("0.4.0", "543fe6e7"),
         Release("0.5.0", "a4c9ae24"),
+        Release("0.6.0", "0e9587a1"),
     )
 }
 

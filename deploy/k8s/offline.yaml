@@ -23,7 +23,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: taskq
-      image: registry.example.com/taskq:0.6.0
+      image: registry.example.com/taskq:0.7.0.dev0
       args: [sleep, infinity]
       securityContext:
         allowPrivilegeEscalation: false

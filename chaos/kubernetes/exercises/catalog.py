@@ -251,7 +251,7 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from 0.2.0 (kustomize), 0.3.0 (Argo), 0.4.0 (Flux) or 0.5.0 (Helm); then the feature level is"
+    "from 0.2.0 (kustomize), 0.3.0 (Argo), 0.4.0 (Flux) or 0.6.0 (Helm); then the feature level is"
     " raised",
     _upgrade,
     ("feature level is being raised",),

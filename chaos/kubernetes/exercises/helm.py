@@ -29,7 +29,7 @@ class Helm(Installation):
     """Installed by `helm upgrade --install`."""
 
     form = "helm"
-    previous = "0.5.0"
+    previous = "0.6.0"
     _config: dict[str, Any] | None = None
 
     def apply(self) -> None:

@@ -48,6 +48,7 @@ SUMS = {
     "0.3.0": "395ec22a963960f6",
     "0.4.0": "910ae8c759625ad2",
     "0.5.0": "17244d45d6b2f625",
+    "0.6.0": "c5a3c07acade565d",
 }
 CHANGED = (
     "the format is not that of the newest version that is kept: a new one needs a number of its own"

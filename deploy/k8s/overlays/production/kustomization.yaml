@@ -19,10 +19,10 @@ components:
 images:
   - name: taskq
     newName: registry.example.com/taskq
-    newTag: 0.6.0
+    newTag: 0.7.0.dev0
   - name: taskq-client
     newName: registry.example.com/taskq
-    newTag: 0.6.0
+    newTag: 0.7.0.dev0
 
 configMapGenerator:
   - name: taskq
