@@ -34,9 +34,11 @@ def interpret(run: RunLog, steps: Sequence[Step]) -> tuple[set[TaskState], list[
         return {TaskState.COMPLETED}, player.trace
     except taskq.CancelRequested:
         return {TaskState.CANCELLED}, player.trace
-    except FAILURES:
-        # A cancel that has passed over an undo ends the task, if the run has heard of it.
-        more = [TaskState.CANCELLED] if player.cancel and player.has_undone else []
+    except FAILURES as error:
+        # A pending cancel that the run has heard of ends the task in two cases: it has passed over
+        # an undo, or the error is that of a cancelled child.
+        may_end_task = player.has_undone or isinstance(error, taskq.TaskCancelled)
+        more = [TaskState.CANCELLED] if player.cancel and may_end_task else []
         return {TaskState.DEAD, *more}, player.trace
     raise AssertionError("the interpreter has awaited something")
 
