@@ -98,14 +98,17 @@ def test_the_logs_use_every_command_of_the_release(logs):
 
 
 def test_one_changed_byte_in_any_kind_of_record_is_noticed(logs, monkeypatch):
-    """Changes the last byte of the records of one family after the other."""
+    """Changes the last byte of the noted records of one family after the other.
+
+    The stored record stays intact, because another command of the same entry may read it.
+    """
     put = NotingView.put
     for family, log in shortest_logs_that_write(logs).items():
 
         def put_changed(view, key, value, family=family):
-            if key.startswith(family) and value:
-                value = value[:-1] + bytes([value[-1] ^ 1])
             put(view, key, value)
+            if key.startswith(family) and value:
+                view.writes[-1] = ("put", key, value[:-1] + bytes([value[-1] ^ 1]))
 
         monkeypatch.setattr(NotingView, "put", put_changed)
         with pytest.raises(AssertionError, match="writes of entry"):
