@@ -1,7 +1,5 @@
 """Puts the extension into a wheel if TASKQ_BUILD=compiled. Otherwise the wheel is pure Python."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

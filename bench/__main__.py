@@ -1,7 +1,5 @@
 """Runs each basic load several times, and prints a table followed by one line of JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -11,8 +11,6 @@ The tasks have the client library's default ids, which increase with time.
   each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -8,8 +8,6 @@ Meanwhile, a client submits one task at a time. Its longest gap between two ackn
 compared with that of an equally long period without a backup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

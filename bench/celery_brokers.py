@@ -3,8 +3,6 @@
 Needs the program `redis-server`. Rewrites the table of figures in docs/reference/celery.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

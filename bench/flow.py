@@ -11,8 +11,6 @@ Each turn submits single tasks, with 200 requests in flight. It then claims the 
 ten, and completes them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

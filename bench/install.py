@@ -5,8 +5,6 @@ methods that use uv need it on PATH. Those whose names end with "compile" take m
 `python -m bench.install`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

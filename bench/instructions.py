@@ -5,8 +5,6 @@ The count does not depend on the machine's load, so a test can enforce a limit o
 code. Compiled code executes no bytecode. `python -m bench.instructions` prints the counts as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

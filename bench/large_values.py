@@ -7,8 +7,6 @@ such a result. The clients run in another process, so they delay neither the lin
 The exit code is 1 if there was an election, or if a node exceeded the Helm chart's memory limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

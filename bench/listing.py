@@ -7,8 +7,6 @@ For each query, the store is reopened five times. The result is the median time 
 after opening, and the median of the following queries. The goal is 50 ms for both.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import sys

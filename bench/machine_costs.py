@@ -18,8 +18,6 @@ affect it. With --levels, passes alternate between feature levels, each with its
 - `write` is the flush, which a node runs in a separate thread.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import cProfile

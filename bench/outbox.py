@@ -5,8 +5,6 @@ transactions add one task each. The latency lasts from the end of the commit unt
 returns the task.
 """
 
-from __future__ import annotations
-
 import argparse
 import sqlite3
 import subprocess

@@ -5,8 +5,6 @@ their streams. Every second round adds a stalled reader. That reader requests al
 50 MiB of another stream, but reads nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

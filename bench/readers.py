@@ -4,8 +4,6 @@ One program waits on many delayed tasks on three nodes, half for output and half
 Before, during and after that, it times reading the output and the result of a finished task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

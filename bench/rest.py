@@ -7,8 +7,6 @@ It also measures the cost of an idle gateway. Single submits through the binary 
 between nodes with and without a gateway, and the median ratio is reported.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

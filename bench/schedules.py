@@ -5,8 +5,6 @@
 - `burst`: 10,000 schedules are due at once. The goal is that a client sees all tasks within 1 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -8,8 +8,6 @@ Each query runs once after a restart, and then several more times. The goal for 
 50 ms. With `--folder`, the data is kept for later runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

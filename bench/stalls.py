@@ -8,8 +8,6 @@ a follower and on the leader, each just after a restart. Throughout, it times ea
 counts elections other than the leader's planned handover.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

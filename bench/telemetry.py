@@ -6,8 +6,6 @@ reliable than the rate. The last column is the time per task that taskq spends c
 record.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ The noisy tenant runs in another process during every second turn. It keeps 800 
 size. The goal is that it at most doubles the quiet tenant's median p99 latency.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -3,8 +3,6 @@
 It reads the kernel's counters, so it can measure the compiled build without slowing it down.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from statistics import median

@@ -12,8 +12,6 @@ that start-up does not count. The systems run alternately, so that noise affects
 time per task is reported for the worker with its children, and for the brokers.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

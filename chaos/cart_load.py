@@ -5,8 +5,6 @@ answers each signal with the item's position, and ends when it is idle or full. 
 concurrency slot until they end. Both the simulator and the live experiments run this workload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

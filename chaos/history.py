@@ -5,8 +5,6 @@ JSON, so that a failure can be checked again later. Times are seconds on one mon
 task ids are hexadecimal strings.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterator

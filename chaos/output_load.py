@@ -8,8 +8,6 @@ but none may come from another run.
 Both the simulator and the live experiments run this workload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Renders `chaos/RESULTS.md`, with the overall verdict and a row for each fault and experiment."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds free loopback ports for the servers that tests, campaigns and benchmarks start."""
 
-from __future__ import annotations
-
 import atexit
 import random
 import socket

@@ -1,7 +1,5 @@
 """Runs a private PostgreSQL server on loopback, and a PgBouncer in front of it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Stores the result of each experiment as a line of JSON, and regenerates `RESULTS.md`."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Describes when an experiment ran, with which code, and on which machine."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

@@ -5,8 +5,6 @@ authenticate each other. Other changes are logged, and take effect after a resta
 any error, nothing changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import structlog

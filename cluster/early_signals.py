@@ -8,8 +8,6 @@ This module imports almost nothing, so it can run first. `cluster/process.py` re
 handlers once the event loop runs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from types import FrameType

@@ -7,8 +7,6 @@ Lines are dropped if the queue is full, or if writing fails (a closed pipe, a fu
 writing works again, an extra line reports how many lines were dropped.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import threading

@@ -5,8 +5,6 @@ that IPv4 clients appear with their plain addresses instead of mapped IPv6 addre
 without IPv6, only the IPv4 socket is opened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

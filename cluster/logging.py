@@ -10,8 +10,6 @@ Each line includes its logger's name, and users' alerts may match that name. So 
 another module must keep the logger name that it had in earlier releases.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

@@ -4,8 +4,6 @@ A `Place` also remembers which settings chose the host and the port. If listenin
 can then tell the operator which setting to change.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 gRPC, also uses `bound_memory` and `loop_factory`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

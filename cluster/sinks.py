@@ -5,8 +5,6 @@ barrier waits until the local state is up to date. Both finish later, and delive
 `Sink`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@
 nobody reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sys

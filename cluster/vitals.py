@@ -4,8 +4,6 @@
 whether the node is ready, and whether it has stalled.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

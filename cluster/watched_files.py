@@ -8,8 +8,6 @@ callback may occasionally read a half-written file, or a new certificate with it
 must therefore validate the new content, and keep the old content if the validation fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterable

@@ -13,8 +13,6 @@ Two kinds of checks are elsewhere. The codec validates individual fields, and `w
 validates the claims of workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

@@ -17,8 +17,6 @@ These arguments of `@message` are less obvious:
 - `field_count`: the message's original number of fields, if more were added later.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from taskq import limits

@@ -21,8 +21,6 @@ Inside a node and on the wire, an error is a `Refusal` value. The client convert
 exception with `as_exception`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from functools import cached_property
 from typing import Annotated, NamedTuple

@@ -5,8 +5,6 @@ module, a *shape* is the `NamedTuple` class of a message, and a `Kind` describes
 values.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

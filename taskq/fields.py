@@ -13,8 +13,6 @@ its check as Python source. `compile_check` joins the checks of all fields into 
 as `dataclasses` generates `__init__`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

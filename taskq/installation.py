@@ -5,8 +5,6 @@ source in the file `direct_url.json` (PEP 610). The command never asks for taskq
 because a package index could answer with someone else's package.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

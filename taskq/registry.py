@@ -7,20 +7,16 @@ and reference pages are all derived from this registry.
 Only a message's handler is declared elsewhere. CONTRIBUTING.md explains how to add a message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from taskq.explain import explain
 from taskq.fields import Kind, compile_check, compile_make, counts_of, file_of, kinds_of
 from taskq.levels import LEVEL_FIRST
 
-Shape = TypeVar("Shape", bound=type)
-Value = TypeVar("Value")
 # An estimate of a command's work, measured in tasks. It is a constant, or a function that takes the
 # command. Records inside that command, such as the tasks of a batch, may still be plain lists.
 Weight = int | Callable[[Any], int]
@@ -174,7 +170,7 @@ LATER: dict[type, int] = {}
 GROWN: dict[type, int] = {}
 
 
-def message(
+def message[Shape: type](
     code: int,
     sort: Sort,
     *,
@@ -241,7 +237,7 @@ def weigh(command: Any) -> int:
     return weight if isinstance(weight, int) else weight(command)
 
 
-def route(
+def route[Shape: type](
     request: str, summary: str, way: Way = Way.PLAIN, /, **given: Any
 ) -> Callable[[Shape], Shape]:
     """Returns a class decorator that exposes a message as a REST endpoint.

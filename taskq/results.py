@@ -6,8 +6,6 @@ descriptions, "nil" is msgpack's name for None. A reply that only one command us
 declared next to that command.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, StrEnum
 from typing import Annotated, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Issues warnings, either once per process or attributed to the user's calling code."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """Configures all tests, and keeps unit tests from using sockets, threads or `time.sleep`."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -7,8 +7,6 @@ There are two faster alternatives. `taskq.testing.Broker` is enough if the test 
 node itself. `tests.integration.config.live_node` runs a node on the test's own event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ OpenTelemetry lets a process set its providers only once. This module patches th
 instead, so that all other tests run without telemetry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 This module needs only the standard library, so programs in other environments can import it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Starts the nodes to be measured, on loopback and with their own data folders."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Limits the memory of each process with a control group (version 1 or 2). Needs root."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A connection that stays on one node instead of following the leader, to measure that node."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any, Self
 

@@ -1,7 +1,5 @@
 """Exports the sources of an earlier commit, and starts nodes from them."""
 
-from __future__ import annotations
-
 import compileall
 import subprocess
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Slow links and throttled processors for the nodes of a benchmark. Neither needs root."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

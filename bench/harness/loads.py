@@ -4,8 +4,6 @@ The loads use the public client, and payloads of 100 bytes unless stated otherwi
 synced to disk before it is acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -9,8 +9,6 @@ In the burst, producers offer four times the capacity, and afterwards half of it
 short queue is measured before the burst, and again from the moment at which its backlog is gone.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The processes share their counts with the benchmark through a `Board`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import multiprocessing

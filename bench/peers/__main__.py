@@ -1,7 +1,5 @@
 """Compares taskq with other brokers (peers), and prints tables followed by one line of JSON."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs each load on all systems alternately, so that noise on the machine affects them equally."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack

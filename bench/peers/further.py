@@ -1,7 +1,5 @@
 """Loads that run only on taskq: the delay until a task starts, and throughput in special cases."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import ExitStack

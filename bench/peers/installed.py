@@ -1,7 +1,5 @@
 """Locates the executables of the other brokers, and explains how to install missing ones."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterable

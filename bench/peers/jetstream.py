@@ -3,8 +3,6 @@
 By default it confirms a task before the task is synced to disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Defines the loads that run identically on every system."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing
@@ -10,7 +8,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from statistics import median, quantiles
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psutil
 import uvloop
@@ -26,7 +24,6 @@ AHEAD_COUNT_MAX = 5_000
 WARM_SECS = 0.5
 
 Figures = dict[str, float]
-Value = TypeVar("Value")
 
 
 class Queue(NamedTuple):
@@ -36,7 +33,7 @@ class Queue(NamedTuple):
     address: str
     name: str
 
-    def use(self, act: Callable[[Connection], Awaitable[Value]]) -> Value:
+    def use[Value](self, act: Callable[[Connection], Awaitable[Value]]) -> Value:
         """Runs `act` with a connection of its own."""
 
         async def run() -> Value:

@@ -1,7 +1,5 @@
 """Runs taskq for the comparison, with three nodes, default settings and the public client."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

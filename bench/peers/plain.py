@@ -1,7 +1,5 @@
 """Measures an ordinary program: a blocking caller, and a default worker with four processes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs RabbitMQ with a quorum queue on three nodes, publisher confirms, and the client pika."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque

@@ -1,7 +1,5 @@
 """Controls a worker process, and a caller process that runs loads on request."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Measures the time from calling `submit` until the function starts in a real worker."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

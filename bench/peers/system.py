@@ -1,7 +1,5 @@
 """Defines the interface between the loads and a measured system, and manages its servers."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import time

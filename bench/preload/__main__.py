@@ -5,8 +5,6 @@ other, so that every slot has a process; then each process computes with these p
 are sums over all processes of the worker. Needs `redis-server`, pandas and SciPy.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """Runs the benchmarks that have no results for the current code. Used by `make bench-all`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Builds the rows of RESULTS.md that measure only taskq."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from statistics import median
 

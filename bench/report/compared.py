@@ -1,7 +1,5 @@
 """Builds the rows of RESULTS.md that compare taskq with another system."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.peers.tables import OURS, SINGLE_CALLS

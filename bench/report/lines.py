@@ -4,8 +4,6 @@ A figure is the median of its runs, and a ratio is one figure divided by another
 the plot therefore always agree on which system is ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

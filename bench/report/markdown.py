@@ -1,7 +1,5 @@
 """Formats table rows and goals as Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from statistics import median
 from typing import Any

@@ -1,7 +1,5 @@
 """Judges the results of `bench.overload`, and renders their lines and their plot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.report.lines import Line

@@ -1,7 +1,5 @@
 """Renders `bench/RESULTS.md`, with one row for each result that applies to the current version."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Lists the benchmarks of `make bench-all`, each with its command and its file of results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Renders `bench/rivals.svg` for the README, which compares taskq with the best other systems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from html import escape
 from statistics import median

@@ -1,7 +1,5 @@
 """Stores the latest result of each load as a line of JSON, and regenerates RESULTS.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

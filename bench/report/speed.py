@@ -1,7 +1,5 @@
 """Presents the results of `bench.speed`, in RESULTS.md and in the terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.peers.tables import OURS

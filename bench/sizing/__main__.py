@@ -1,7 +1,5 @@
 """Runs the sizing benchmark, and updates the tables in docs/operations/sizing.md."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from typing import Any

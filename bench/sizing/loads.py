@@ -4,8 +4,6 @@ Memory is `RssAnon`. Disk space is the size of a follower's state after a clean 
 before and after a full compaction, which leaves one copy of each record.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

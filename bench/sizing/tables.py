@@ -1,7 +1,5 @@
 """Renders the tables of docs/operations/sizing.md."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

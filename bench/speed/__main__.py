@@ -1,7 +1,5 @@
 """Runs the speed benchmarks, and prints the figures, ratios and a line of JSON for each."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import tempfile

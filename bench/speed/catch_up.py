@@ -1,7 +1,5 @@
 """The part `catch-up`: a follower returns after it has missed a million tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 `Client` starts it. Each line of its input names a load and a number, and it answers with JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The parts that load a cluster fully: `aged`, `batches-10k` and `many-queues`."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Mapping

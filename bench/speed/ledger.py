@@ -1,7 +1,5 @@
 """Compares what a cluster has acknowledged to its only client with what the cluster counts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

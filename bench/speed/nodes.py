@@ -1,7 +1,5 @@
 """Observes the processes of a system's nodes: their memory, and whether they are idle."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

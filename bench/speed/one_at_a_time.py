@@ -1,7 +1,5 @@
 """The part `one-at-a-time`: a loop of submits and a real worker, against a backlog."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Specifies the systems that a run of `bench.speed` compares, and the size of its loads."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple

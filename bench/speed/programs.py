@@ -1,7 +1,5 @@
 """The parts that time an ordinary program: `asks`, `children`, `loop` and `imports`."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

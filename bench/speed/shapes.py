@@ -1,7 +1,5 @@
 """The queues, payloads and ids of the loads that run with a backlog."""
 
-from __future__ import annotations
-
 import random
 from itertools import cycle, islice
 from typing import NamedTuple

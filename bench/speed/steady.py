@@ -1,7 +1,5 @@
 """Fills a backlog, and then submits and completes equally many tasks, in taskq or in a peer."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Runs the workflow benchmarks, and prints tables followed by one line of JSON."""
 
-from __future__ import annotations
-
 import json
 import signal
 import tempfile

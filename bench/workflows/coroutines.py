@@ -4,8 +4,6 @@ The loads run on the test broker, so the figures are processor time without a ne
 A difference between two versions looks larger here than on a cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

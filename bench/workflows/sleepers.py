@@ -5,8 +5,6 @@ Memory is the highest `RssAnon` of any node. A restart lasts from starting the k
 until a new task has been submitted and completed. Only one of the two clusters runs at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """Starts each system on loopback, with its program and its worker."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Formats all runs of `bench.workflows` as Markdown tables for the terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Runs the security tests, and updates their table in SECURITY.md. Used by `make attack`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

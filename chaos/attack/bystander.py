@@ -1,7 +1,5 @@
 """A normal client that submits, claims and completes tasks throughout the attacks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Attacks that open too many connections, or misuse the monitoring port."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

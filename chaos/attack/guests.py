@@ -5,8 +5,6 @@ web servers. A guest is only allowed to announce its name and address, as a join
 it also sends all other messages that nodes exchange.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

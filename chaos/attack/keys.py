@@ -1,7 +1,5 @@
 """Attacks with an API key that is missing, wrong or revoked, or has an insufficient role."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 

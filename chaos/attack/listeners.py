@@ -1,7 +1,5 @@
 """Attacks on the TLS client ports, with plaintext and with untrusted certificates."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable
 

@@ -1,7 +1,5 @@
 """Measures the memory growth of processes, using the peaks that Linux reports in /proc."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

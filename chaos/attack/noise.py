@@ -1,7 +1,5 @@
 """Attacks with random bytes, pickles, and frames that are slow, oversized or costly to decode."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import subprocess

@@ -1,7 +1,5 @@
 """Renders the table in SECURITY.md from the last line of `results/attacks.jsonl`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

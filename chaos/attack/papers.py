@@ -1,7 +1,5 @@
 """Generates the certificates for the test cluster and for its attackers."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

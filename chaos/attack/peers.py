@@ -1,7 +1,5 @@
 """Attacks on the Raft port by an unknown peer, by replayed traffic, and by a misbehaving node."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import ssl

@@ -5,8 +5,6 @@ attacker knows a lease token and the ids of the victim's workers, and impersonat
 The cluster must answer as if the victim's tasks did not exist.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Lists all attacks, each with the cluster setup that it needs and the cost that it may cause."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs attacks against test clusters, and measures the resources that the nodes use."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import traceback

@@ -3,8 +3,6 @@
 Attacks can thus cover all requests without keeping a list that could become outdated.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

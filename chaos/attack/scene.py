@@ -7,8 +7,6 @@ The keys are in a file that the nodes watch. There are three setups, called *for
 - `gateway`: like `plain`, with REST, gRPC and the web UI.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """An attacker's connection, which can follow the protocol or deviate from it."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from types import TracebackType

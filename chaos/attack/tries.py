@@ -1,7 +1,5 @@
 """Collects the outcomes of the attempts that one attack makes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 

@@ -10,8 +10,6 @@ If an experiment distorts the nodes' clocks, `Evidence` must be told by how much
 `README.md` lists the rules. `python -m chaos.checkers FILE` checks a saved history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from chaos.checkers.account import (

@@ -1,7 +1,5 @@
 """Checks a history that an experiment has saved: `python -m chaos.checkers FILE`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

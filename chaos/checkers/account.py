@@ -3,8 +3,6 @@
 These are the promises P1, P2 and P4 in `docs/reference/promises.md`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

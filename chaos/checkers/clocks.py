@@ -6,8 +6,6 @@ change speed. The history or the caller then specifies those periods, and all ti
 overlap them are widened.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from math import inf

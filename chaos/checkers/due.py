@@ -1,7 +1,5 @@
 """Checks that no task runs before it is due (promise P5 in `docs/reference/promises.md`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 

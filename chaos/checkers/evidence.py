@@ -1,7 +1,5 @@
 """Indexes a history and its final state by task and by lease token, as input for the rules."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from itertools import accumulate

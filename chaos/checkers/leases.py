@@ -3,8 +3,6 @@
 These are the promises P3 and P8 in `docs/reference/promises.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

@@ -3,8 +3,6 @@
 That is, one sequential order of the calls must explain all replies about the task.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from math import inf

@@ -6,8 +6,6 @@ it had no delay, and it was first claimed later. A task is skipped if a claim wh
 may have taken it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import product

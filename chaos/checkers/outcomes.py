@@ -3,8 +3,6 @@
 These are the promises P4 and P7 in `docs/reference/promises.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from chaos.checkers.evidence import FINAL, Evidence

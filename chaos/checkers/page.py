@@ -1,7 +1,5 @@
 """Generates this package's `README.md` from the rules: `python -m chaos.checkers.page`."""
 
-from __future__ import annotations
-
 import inspect
 from pathlib import Path
 

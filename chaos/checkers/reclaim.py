@@ -3,8 +3,6 @@
 This is promise P2 in `docs/reference/promises.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from chaos.checkers.evidence import Evidence, Grant

@@ -1,7 +1,5 @@
 """Checks that repeating a claim returns no new tasks (P4 in `docs/reference/promises.md`)."""
 
-from __future__ import annotations
-
 from chaos.history import Call
 
 

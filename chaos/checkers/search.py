@@ -8,8 +8,6 @@ Times also matter, because leases and delays must not end early. Each step is pl
 possible time. A later time never helps, because the only upper bounds are the ends of calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import inf
 from operator import le

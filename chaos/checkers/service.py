@@ -1,7 +1,5 @@
 """Derives the periods of availability from acknowledged calls, and checks that outages end."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import accumulate, pairwise

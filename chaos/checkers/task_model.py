@@ -13,8 +13,6 @@ Readers see its effect only after it is committed, which can be much later. A st
 than the start of its call, or than the stamp of the previous change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from typing import Any, NamedTuple

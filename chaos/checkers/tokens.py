@@ -4,8 +4,6 @@ Lease tokens are consecutive integers. A gap among the tokens that clients have 
 reveals such a lease. The claims with the neighbouring tokens show when it began.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Checks the trace of a workflow against the promises W1 to W6 in `docs/reference/promises.md`."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any

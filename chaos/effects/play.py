@@ -1,7 +1,5 @@
 """Runs a generated workflow on the test broker, and injects its scheduled events and faults."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

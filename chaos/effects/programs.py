@@ -8,8 +8,6 @@ generated. For example, if a child task charges the customer while a parallel st
 could happen after the refund.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

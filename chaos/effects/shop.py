@@ -1,7 +1,5 @@
 """The simulated shop that generated workflows call. It records a trace of all effects."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests the deployment guides and operational exercises on Kubernetes: `make kubernetes`."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

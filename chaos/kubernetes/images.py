@@ -3,8 +3,6 @@
 No image registry is involved.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

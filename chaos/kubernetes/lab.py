@@ -5,8 +5,6 @@ The box `control` can reach the API server and all pods. The boxes `m1`, `m2` an
 machines. A box sees the host's files, except for /run, /var/lib and /var/log.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Runs an S3 server (SeaweedFS) that both pods and test commands can reach."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import tempfile

@@ -4,8 +4,6 @@ A *nemesis* is a kind of fault, an *aim* is a nemesis with a target, and a *stri
 injection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

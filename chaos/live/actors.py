@@ -1,7 +1,5 @@
 """Helps a workload's asyncio tasks to retry during faults, and detects those that end early."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Checks that all nodes report and store the same state (P6 in `docs/reference/promises.md`)."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Sends a query to one specific node, without looking for the leader and without retries."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import Any

@@ -5,8 +5,6 @@ in which each waits for several seconds. Some are released or cancelled, which e
 their pages. Every request is retried until it is answered, so the expected order is known.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, deque

@@ -8,8 +8,6 @@ Runs shorter than ten minutes are exempt from that comparison. In every run, a g
 within its absolute ceiling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

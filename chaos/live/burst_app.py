@@ -1,7 +1,5 @@
 """Defines the app that the worker of `burst_load` runs. It records each run in a file."""
 
-from __future__ import annotations
-
 import os
 import time
 import zlib

@@ -3,8 +3,6 @@
 Some of the tasks are delayed. `burst_rules` checks the runs that `burst_app` has recorded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

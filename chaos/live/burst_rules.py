@@ -1,7 +1,5 @@
 """Checks the runs of the tasks that `burst_load` has submitted."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ then compares the nodes, and checks the history of calls.
 Rounds are short, which bounds the memory for the history and the time to check it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Summarizes a round of a campaign, for its report and for the file of results."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ duration, the longest gap between acknowledged submits, and the nodes' memory gr
 `python -m chaos.live.catch_up`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

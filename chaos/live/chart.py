@@ -4,8 +4,6 @@ The report's style sheet sets the colours, for light and dark mode. The CSS clas
 for the series, and `grid`, `tick` and `band`. Each mark has a tooltip.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

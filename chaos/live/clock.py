@@ -12,8 +12,6 @@ libfaketime breaks two operations that nodes do not use: `time.sleep` in WALL, a
 between threads in STEADY.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import time

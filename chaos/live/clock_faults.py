@@ -5,8 +5,6 @@ wrong monotonic clock. Those faults are therefore reported separately, and are c
 bounds for leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Runs a cluster of real node processes, each with its own data folder, ports and log."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Combines two faults, by injecting the second while the first is still active."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A variant of `LiveNode` that a container engine starts, kills and pauses."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@ Clients on the host reach each container at a fixed address. Members find each o
 pods do. Data folders are bind mounts, so that an experiment can inspect and damage them.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import random

@@ -3,8 +3,6 @@
 The other members must keep using the original, and the copy must report that it is a copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Submits, claims and completes tasks of one size, at full speed or at a given rate."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

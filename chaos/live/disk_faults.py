@@ -4,8 +4,6 @@ A library in the node's process simulates these faults (see `LiveCluster.equip`)
 neither root nor a special device. `rot_faults.py` covers the corruption of stored files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Finishes an experiment. Records and prints its result, and keeps its folders if it failed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

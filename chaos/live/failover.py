@@ -8,8 +8,6 @@ same state.
 Faults that cut links run the nodes in network namespaces, which needs root.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -7,8 +7,6 @@ member has applied everything, and could serve at once.
 Run it with `python -m chaos.live.failover_behind`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Summarizes a run of `chaos.live.failover` as one row of results."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 

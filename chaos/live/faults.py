@@ -1,7 +1,5 @@
 """Maps the fault names of `chaos.live.failover` to their implementations and targets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

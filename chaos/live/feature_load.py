@@ -4,8 +4,6 @@ It uses unique keys with successors, debounce, lanes, limits, schedules and maps
 Every request is retried until it is answered, so the expected state is known under any fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ The node must stop acknowledging writes, and must recover by itself once a folde
 then receives any missing data from the other nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

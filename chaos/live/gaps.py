@@ -1,7 +1,5 @@
 """Computes the length of outages from the times at which probes were acknowledged."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reads a running node's use of resources from /proc, and its counters from its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

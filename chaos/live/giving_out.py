@@ -3,8 +3,6 @@
 This detects tasks that are stored as READY, but are effectively lost because no claim finds them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import defaultdict

@@ -5,8 +5,6 @@ separate hosts whose network links can be cut or degraded. Faults ask the ground
 abilities it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType

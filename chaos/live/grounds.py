@@ -1,7 +1,5 @@
 """Selects the nodes' environment by its name: processes, namespaces or containers."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -11,8 +11,6 @@ It prints `ready` once it is attached to the queue. When its input closes, it re
 packets, prints the numbers of passed and dropped packets, and exits.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 import selectors

@@ -5,8 +5,6 @@ folder and port. Some rounds also kill it during start-up. The load never pauses
 tasks are read, and the history is checked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

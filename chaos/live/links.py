@@ -7,8 +7,6 @@ packets that are still in its own queues.
 A host is identified by its network namespace, so this works for both processes and containers.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Its clients submit, cancel and watch tasks. Its workers complete tasks, fail the
 their leases, or disappear. One seed determines all random choices, but timing still varies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import zlib

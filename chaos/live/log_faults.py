@@ -3,8 +3,6 @@
 The node must still start, serve requests and vote.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Faults that remove a member and add it again, either with its data or with an empty disk."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Changes the members of a live cluster, as `taskq cluster add` and `remove` do."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

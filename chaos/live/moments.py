@@ -1,7 +1,5 @@
 """Detects the moments at which a crash is most dangerous, so that a node can be killed then."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

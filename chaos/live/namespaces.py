@@ -8,8 +8,6 @@ slot, which determines its names and addresses. The lock is released when the pr
 a crash. The next run removes any leftovers.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Lists all kinds of fault (nemeses), and chooses faults and targets by seed or by name."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

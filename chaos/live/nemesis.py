@@ -4,8 +4,6 @@ A campaign picks a nemesis and its target members, and enters the context manage
 names)`. The fault lasts until the block ends. Nesting two blocks combines two faults.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager

@@ -3,8 +3,6 @@
 Clients can still reach every member, except in the fault that isolates a member completely.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress

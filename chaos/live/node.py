@@ -1,7 +1,5 @@
 """Starts, stops and kills a real node process, which keeps its folder and port across restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Both are judged by the effects that `order_app` has recorded. The cluster must b
 or above.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

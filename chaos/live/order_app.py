@@ -1,7 +1,5 @@
 """Defines the app that the worker of `order_load` runs. It records its effects in files."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -4,8 +4,6 @@ Orders run one at a time. Each is judged by the effects that `order_app` has rec
 tasks of `option_load` run alongside them. The cluster must be at feature level 6 or above.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

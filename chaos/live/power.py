@@ -5,8 +5,6 @@ changes. The result is a state that a real disk could have. All synced data surv
 decides which unsynced sectors survive, and how many of the changes to file names.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 import random

@@ -6,8 +6,6 @@ survives a power cut. After a failed sync, the kernel treats the pages as clean,
 not write them.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The load is open-loop: a submit never waits for earlier submits to finish.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 import zlib

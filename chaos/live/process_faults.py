@@ -1,7 +1,5 @@
 """Faults that kill, stop or pause nodes, wipe their disks, or transfer leadership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

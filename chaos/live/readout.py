@@ -1,7 +1,5 @@
 """Reads the final state of all tasks, using the public listing, status and statistics requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Performs a client's calls, and records each request and reply in the history."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

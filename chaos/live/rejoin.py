@@ -6,8 +6,6 @@ then drops to 80 % of that rate, and a follower restarts with an empty data fold
 Run it with `python -m chaos.live.rejoin`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Extracts released versions from git's history into folders that Python can import from."""
 
-from __future__ import annotations
-
 import compileall
 import fcntl
 import io

@@ -5,8 +5,6 @@ explains a repeat if it could have cost a lease, and overlaps the time between t
 the later run.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

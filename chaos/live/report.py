@@ -1,7 +1,5 @@
 """Renders the report of a campaign as a self-contained HTML file."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ A `Place` selects a kind of file and a location in it, such as a record's length
 The node may be running or stopped. The caller supplies the randomness.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

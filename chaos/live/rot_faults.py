@@ -4,8 +4,6 @@ A node that detects corruption must report it, and set the damaged data aside. I
 data from the other nodes, and does not count towards a majority until it has caught up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

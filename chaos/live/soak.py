@@ -9,8 +9,6 @@ memory, open files, log and disk use must have stayed bounded (see `bounded`). R
 -m chaos.live.soak`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

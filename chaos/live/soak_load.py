@@ -4,8 +4,6 @@ A full history of calls would not fit into memory. Producers and workers therefo
 byte per task, which is enough to detect lost and duplicated tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import time

@@ -1,7 +1,5 @@
 """Renders the report of a soak test as a self-contained HTML file."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime

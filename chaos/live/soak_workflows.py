@@ -3,8 +3,6 @@
 Retention soon removes ended workflows, so they run in short rounds that are checked immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

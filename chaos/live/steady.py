@@ -4,8 +4,6 @@ Three nodes receive batches of 100 tasks as fast as they accept them. The leader
 applied entry may be truncated, and each entry must be sent to each follower only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

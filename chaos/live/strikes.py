@@ -3,8 +3,6 @@
 A probe measures the cluster's availability meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Limits the processor time of a node, as the CPU limit of a container does."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

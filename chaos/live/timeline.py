@@ -1,7 +1,5 @@
 """Computes the throughput and latency for each second of a campaign's round."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from statistics import median

@@ -1,7 +1,5 @@
 """Finds the calls that failed during an outage, although they should have waited for its end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ loads of `order_load` and `option_load` begin once the level is raised. At the e
 checked, and the states on all disks must be equal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Runs the checkers on a history, and collects the violations and the undecided tasks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any

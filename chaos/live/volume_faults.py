@@ -4,8 +4,6 @@ A node must never hand out a damaged payload, or take a missing volume for delet
 its state aside, and gets it from the other nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

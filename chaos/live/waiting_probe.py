@@ -5,8 +5,6 @@ failed submit can tell them that the leader has changed. A third client makes al
 two waiting clients use separate queues, so they do not delay each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

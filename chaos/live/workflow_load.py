@@ -3,8 +3,6 @@
 They are defined in `chaos.workflows`, `chaos.output_load` and `chaos.cart_load`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ Each model has a correct rule and several unsafe variants. The exit code is 1 if
 correct rule fails, or if an unsafe variant passes.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -16,8 +16,6 @@ node may commit an entry that the leader has not committed. No entry is sent twi
 that has refused nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

@@ -19,8 +19,6 @@ answered. A leader whose messages or answers never arrive completely loses its l
 that has resigned delays no election.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from itertools import product

@@ -15,8 +15,6 @@ A lease must last for its full number of ticks, counting only ticks in which a l
 Timestamps in the log must never decrease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

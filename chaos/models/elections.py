@@ -21,8 +21,6 @@ No term may have two leaders. A leader that stays in contact with a majority mus
 there is no leader, electing one must be possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

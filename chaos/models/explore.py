@@ -11,15 +11,11 @@ search to check three properties:
   merely because nothing happened.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
-
-S = TypeVar("S", bound=Hashable)
+from typing import NamedTuple, Protocol, runtime_checkable
 
 # How often a long search says where it is, and looks at the clock, in states.
 PROGRESS_STATES = 20_000
@@ -41,7 +37,7 @@ class Step[S: Hashable](NamedTuple):
     fault: bool = False
 
 
-class Model(Protocol[S]):
+class Model[S: Hashable](Protocol):
     """A rule, or an unsafe variant of it, with everything that may happen around it."""
 
     @property

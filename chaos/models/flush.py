@@ -13,8 +13,6 @@ No term may have two leaders. A committed entry must never be replaced. The stat
 be ahead of the log on disk, because the log could then not be continued.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

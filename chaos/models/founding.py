@@ -18,8 +18,6 @@ Two voters must never commit without knowing the previously acknowledged data. A
 become voters of one cluster, unless the model runs out of cluster ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

@@ -17,8 +17,6 @@ A committed entry must never be replaced. Unless a disk was lost, some node must
 election and commit in its own term, whether or not the addition survives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from itertools import combinations

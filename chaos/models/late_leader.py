@@ -20,8 +20,6 @@ handed over at most once, and once more for each fault. A leader that hands over
 every command that it has accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

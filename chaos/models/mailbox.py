@@ -16,8 +16,6 @@ Bound: three senders, and a workflow that either ends in or after its loop, or a
 Each accepted signal is handled once, and its sender gets the answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

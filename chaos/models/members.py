@@ -20,8 +20,6 @@ A committed entry must never be replaced. While a majority is running, some node
 an election and commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from itertools import combinations

@@ -19,8 +19,6 @@ Bound: terms up to 2, logs of three entries, two lost logs. It begins with one l
 No term may have two leaders, and a committed entry must never be replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

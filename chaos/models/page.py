@@ -1,7 +1,5 @@
 """Generates this package's `README.md` from the models: `python -m chaos.models.page`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from chaos.models.verdict import TOPICS, Topic

@@ -14,8 +14,6 @@ Bound: terms up to 3, logs of four entries, one read.
 The reply must include everything that was acknowledged before the read arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

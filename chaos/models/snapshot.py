@@ -26,8 +26,6 @@ reach the start of its log. Its log must agree with its state, and its vote must
 After an installation, the entries that follow the snapshot must still be available.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

@@ -20,8 +20,6 @@ has since added entries. If no message is lost, a transfer must be able to compl
 timeout. A leader that is not ready must not propose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

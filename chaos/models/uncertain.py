@@ -27,8 +27,6 @@ No term may have two leaders, and a committed entry must never be replaced. Whil
 running, a leader must be able to commit, unless a node has lost the newest set that it noted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from itertools import combinations

@@ -17,8 +17,6 @@ have ended. The rate has counted a task once if it has begun, and never if it on
 can complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Any, NamedTuple

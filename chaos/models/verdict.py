@@ -5,8 +5,6 @@ have no violation, and must reach all the model's milestones. Each unsafe varian
 violation with a trace.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass

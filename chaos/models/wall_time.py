@@ -17,8 +17,6 @@ While the clocks are right, no task starts early. Once they have been right for 
 wall time must be right. No record may be deleted early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs order workflows with undos on three real nodes, under faults: `python -m chaos.orders`."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Redrives orders on the command line, and reads the commands that it advises."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Places orders in waves, kills a leader and a worker in each, and handles the dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

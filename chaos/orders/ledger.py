@@ -1,7 +1,5 @@
 """Records the side effects of the workers in a file, and checks them."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

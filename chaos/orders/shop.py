@@ -1,7 +1,5 @@
 """Defines the order workflows that the campaign's workers run."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks that async workflows replay deterministically: `python -m chaos.replays`."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Chooses where to crash or cancel a program, and yields each execution with its violations."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Records what each run of a workflow has observed and done, and checks that the runs agree."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Runs a generated program as the code of a workflow."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

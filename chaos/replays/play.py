@@ -1,7 +1,5 @@
 """Runs a generated program as a workflow on the test broker, with at most one fault."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

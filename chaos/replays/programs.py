@@ -1,7 +1,5 @@
 """Generates random asyncio programs, as trees that `interpreter.py` executes."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The entry point of `python -m chaos.sim`. The command is defined in `run.py`."""
 
-from __future__ import annotations
-
 from chaos.sim.run import main
 
 if __name__ == "__main__":

@@ -10,8 +10,6 @@ The check adds up the stalled time until a leader serves. A new election does no
 members that only pass the lead among themselves fail the check too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Each build temporarily patches the real code to omit one rule, and favours the f
 protects against. The unpatched code must keep every promise under the same faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager

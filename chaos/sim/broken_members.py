@@ -4,8 +4,6 @@ That rule is A10 in `cluster/DESIGN.md`. `chaos/models/members.py` finds each of
 model. The simulator must also find them in the real nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 

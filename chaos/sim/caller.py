@@ -1,7 +1,5 @@
 """A simulated client that finds the leader, retries until its deadline, and records its calls."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ applied, and only applied entries reach the state on disk. The log's time stays 
 that the clocks allow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ Workers may fail, stall or disappear. Clients retry requests with unknown outcom
 also repeat requests that have succeeded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import zlib

@@ -3,8 +3,6 @@
 It also computes which wall times are acceptable in the log, given those clocks.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 

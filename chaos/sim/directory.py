@@ -4,8 +4,6 @@ Only the files are simulated. The checks and the recovery logic are the real one
 crash after any durable step of opening the folder (see `Disk.step`).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

@@ -4,8 +4,6 @@ The disk outlives the processes that use it. A `Fence` invalidates a process's h
 process ends.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path

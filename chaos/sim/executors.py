@@ -4,8 +4,6 @@ A job takes effect, and notifies its caller, when its latency has passed. If the
 earlier, `Executor.interrupt` decides what remains of the job.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -5,8 +5,6 @@ connection needs both directions. As with TCP, bytes that a partition blocks eit
 are lost together with their connection.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

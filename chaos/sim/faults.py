@@ -5,8 +5,6 @@ would exceed what taskq promises to tolerate. For example, a disk may only be lo
 disks are intact. `end` repairs everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

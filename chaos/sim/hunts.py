@@ -5,8 +5,6 @@ hunt watches the nodes, injects its fault at such a moment, and repairs it a few
 promises must still hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

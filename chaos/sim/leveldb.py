@@ -8,8 +8,6 @@ independently. A failed write leaves garbage in the file. Anything written after
 unreadable at the next opening, even if it was synced.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping

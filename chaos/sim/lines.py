@@ -5,8 +5,6 @@
 A connection lasts until either end closes it, or loses its machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 Booting starts the process. It runs until it is killed, loses power, or exits by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

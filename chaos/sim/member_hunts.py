@@ -4,8 +4,6 @@ The other members elect a new leader. The old leader must therefore neither comm
 acknowledge any request (rule A10 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from chaos.sim.rivals import TIMEOUT_SECS

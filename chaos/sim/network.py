@@ -7,8 +7,6 @@ A crashed process closes its connections immediately. If a whole machine disappe
 notice when the connection times out, or when the machine returns and resets it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping

@@ -7,8 +7,6 @@ A loop can be paused, which delays all its callbacks, or killed, which drops the
 exceptions are passed to `on_surprise`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

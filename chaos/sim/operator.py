@@ -5,8 +5,6 @@ abandoned learner or an uncommitted entry. After all faults are repaired, all ma
 members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

@@ -4,8 +4,6 @@ When the first node applies an entry, the oracle applies it to a reference state
 later application of that index must match, on any node and after any restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ since their submit, a claim must not skip one that ranks higher. Tasks rank by p
 submit order. In a queue with ageing, they rank by their submit time, adjusted for priority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Real nodes use pages, and filters of the stored ids, only under a backlog. That 
 the load of a simulation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch

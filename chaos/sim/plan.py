@@ -3,8 +3,6 @@
 The plan is plain data, so it can be shortened and replayed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace

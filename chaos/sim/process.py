@@ -4,8 +4,6 @@ The replica, Raft, journal, snapshots and monitors are the real code. Only the s
 `Environment` provides are simulated, such as the event loop, executors and connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A simulated user submits tasks, and waits for them with calls that may last for 
 give up are restarted. Only the task functions are fake: they merely take time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

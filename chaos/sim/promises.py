@@ -1,7 +1,5 @@
 """Checks stale reads and TTLs in a simulated history, which `chaos.checkers` does not cover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from chaos.checkers import FINAL, ROUNDING_SECS

@@ -1,7 +1,5 @@
 """A targeted fault that detects whether a node can forget its vote. See `Rivals`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

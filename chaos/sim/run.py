@@ -5,8 +5,6 @@ python -m chaos.sim --replay 17 --trace          one seed, with all that happene
 python -m chaos.sim --replay 17 --faults '[...]' with a shortened list of faults
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import multiprocessing

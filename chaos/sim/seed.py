@@ -1,7 +1,5 @@
 """Simulates one seed: a cluster under load, a minute of faults, recovery, and final checks."""
 
-from __future__ import annotations
-
 import random
 import time
 import traceback

@@ -1,7 +1,5 @@
 """Starts the real server of a simulated node, with `lines.py` in place of its TCP port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.server.access.access import Access

@@ -1,7 +1,5 @@
 """Minimizes the list of faults of a failing run, by delta debugging (Zeller, 1999)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 

@@ -1,7 +1,5 @@
 """Simulates the append-only files that a node stores next to LevelDB: entry files and volumes."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable
 from pathlib import Path

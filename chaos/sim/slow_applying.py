@@ -5,8 +5,6 @@ spends that time in short slices, and runs its event loop between them. It there
 entries and answers heartbeats promptly. A no-op or a member list takes no time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

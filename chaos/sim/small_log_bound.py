@@ -4,8 +4,6 @@ The real bound is far larger than the log of a simulation (rule A11 in `cluster/
 the small one, a slow member exceeds it within seconds. This module also counts what follows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch

@@ -5,8 +5,6 @@
 Unlike with `lines.Line`, the library's own code connects, waits and retries.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """An ordered in-memory map of bytes. It is as fast as a dictionary unless keys are inserted."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable
 

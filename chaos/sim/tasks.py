@@ -1,7 +1,5 @@
 """Generates tasks with random options, and converts their submits to history records."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulates the volumes of a state while a process writes them, and counts what happens to them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The patches also make random choices and the iteration order of sets determinist
 other modules do not instrument the node's classes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Iterator, MutableMapping

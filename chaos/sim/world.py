@@ -5,8 +5,6 @@ Each component has its own random generator (`World.generator`), so its choices 
 those of other components.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections import Counter, deque

@@ -8,8 +8,6 @@ dates that pass during one, and clocks that are wrong at boot. Run it with `pyth
 chaos.sim.year`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

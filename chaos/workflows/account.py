@@ -1,7 +1,5 @@
 """Records what the runs of each workflow have observed and done, and checks that they agree."""
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Defines the app that executes generated programs through the public workflow API."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random

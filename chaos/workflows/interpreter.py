@@ -5,8 +5,6 @@ branches sequentially. Only the point of a cancellation is taken from the real r
 depends on timing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Submits random workflows, signals, cancels and redrives them, and checks their outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

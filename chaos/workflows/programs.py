@@ -1,7 +1,5 @@
 """Generates random workflows as data. A block is a list of operations `[kind, name, ...]`."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from abc import ABC, abstractmethod

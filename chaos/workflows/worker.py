@@ -1,7 +1,5 @@
 """A worker that runs the real workflow engine, but crashes, stalls and resends old requests."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -8,8 +8,6 @@ authentication. A client's certificate allows only client authentication, and ha
 client therefore cannot impersonate a node.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import secrets
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Reloads a running node's certificates when their files change, and warns before they expire."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

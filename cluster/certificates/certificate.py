@@ -1,7 +1,5 @@
 """Reads X.509 certificates from PEM files or TLS servers, and summarizes their content."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from dataclasses import dataclass

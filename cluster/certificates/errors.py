@@ -3,8 +3,6 @@
 Nodes without certificates also load this module, so it must not import large libraries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -9,8 +9,6 @@ The caller puts it into a Kubernetes Secret (see `secret.py`).
 Only `renew` replaces existing files. New files are readable only by their owner (mode 0600).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

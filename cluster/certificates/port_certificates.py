@@ -5,8 +5,6 @@ the setting and the file. If a reload fails, the port keeps its previous context
 context for every handshake, so a successful reload takes effect immediately.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The Secret uses the same file names as cert-manager: `tls.crt`, `tls.key` and `ca.crt`.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any

@@ -8,8 +8,6 @@ determines which peers a node accepts:
   applies even if its own certificate also has a wildcard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

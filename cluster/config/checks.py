@@ -4,8 +4,6 @@
 settings, which are only logged. A setting is identified by its path, such as `broker.port`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

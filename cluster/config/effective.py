@@ -1,7 +1,5 @@
 """Lists every setting with its current value and its source, for the command `taskq config`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

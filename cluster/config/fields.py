@@ -9,8 +9,6 @@ default, the help text and the valid range. It also builds the description of th
 messages quote, so the description always matches the enforced limits.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any
 

@@ -4,8 +4,6 @@ The file, the environment and the command line each produce a `Layer`, and `load
 layers. Each value records where it was set, for error messages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from cluster.config.mistakes import Mistake

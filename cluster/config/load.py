@@ -5,8 +5,6 @@ such as `broker.port`, to a `Given`: the raw value and where it was set. Each er
 `Mistake`. Mistakes are printed and logged, so they must never include a secret.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -3,8 +3,6 @@
 Loading collects a `Mistake` for each error, and then raises one `ConfigError` with all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

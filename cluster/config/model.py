@@ -3,8 +3,6 @@
 Settings are organized in groups. A setting's path has the form `group.key`, as in `broker.port`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -10,8 +10,6 @@ All parsers raise ValueError for invalid text. If they can tell the user how to 
 create the error with `misspelt`.
 """
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 

@@ -4,8 +4,6 @@
 matches this output.
 """
 
-from __future__ import annotations
-
 import sys
 import textwrap
 

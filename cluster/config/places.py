@@ -4,8 +4,6 @@ The module also defines the pydantic types of such settings. The parsers raise V
 invalid text. `misspelt` creates a ValueError whose explanation is shown to the user.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

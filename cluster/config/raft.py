@@ -4,8 +4,6 @@ The functions that declare a setting come from `fields.py`. They take the defaul
 and then the valid values.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import BeforeValidator, Field, SecretStr

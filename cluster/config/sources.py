@@ -4,8 +4,6 @@ Each function returns a `Layer`, which maps paths such as `broker.port` to raw v
 where each was set. `load.py` then validates the names and the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The functions that declare a setting come from `fields.py`. They take the defaul
 and then the valid values.
 """
 
-from __future__ import annotations
-
 import base64
 from typing import Annotated
 

@@ -5,8 +5,6 @@ YAML normally guesses the type of an unquoted value. It reads `0100` as 64, `no`
 parses its own value.
 """
 
-from __future__ import annotations
-
 import re
 
 import yaml

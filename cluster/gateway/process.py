@@ -13,8 +13,6 @@ therefore detected when the node starts. The ports also stay open while the gate
 clients only wait for a moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import os

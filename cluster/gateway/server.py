@@ -5,8 +5,6 @@ pair, called the channel. The gateway reads its settings from the channel, and r
 closes the channel.
 """
 
-from __future__ import annotations
-
 import gc
 
 from cluster.lean_imports import import_structlog_without_rich

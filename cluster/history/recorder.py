@@ -10,8 +10,6 @@ because the change in the counters would include activity from other minutes:
 - The state machine was replaced, for example by a snapshot from the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from heapq import nlargest

@@ -5,8 +5,6 @@ for each of the busiest queues, and a point for the total of all queues. A `Seri
 recent slots. `recorder.py` adds slots, and the server reads them to answer `GetHistory`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable

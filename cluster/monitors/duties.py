@@ -7,8 +7,6 @@ if any. The other returns the time until the next check. Some duties only log wa
 The functions receive two times. `elapsed_ms` is the cluster time. `wall_ms` is the wall-clock time.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from cluster.monitors.runner import Duty

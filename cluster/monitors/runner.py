@@ -7,8 +7,6 @@ flood the log.
 All duties share one timer, which is adjusted after log entries are applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

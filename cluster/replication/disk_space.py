@@ -5,8 +5,6 @@ commands that need more space, such as submits and large results. Commands that 
 tasks are still accepted, so that the queues can drain (rule L6 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

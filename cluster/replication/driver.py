@@ -52,8 +52,6 @@ node builds a new driver.
 This module puts the steps in order. The package `rounds/` has the parts that they use.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor

@@ -8,13 +8,11 @@ with the rest of the node for the interpreter lock. An export becomes unreadable
 reopens its data folder, for example after a disk failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.replication.core import Core
 from cluster.replication.links.environment import Environment
@@ -29,9 +27,6 @@ POLL_SECS = 0.05
 RETRY_AFTER_MS = 1_000
 # Entry 1 is a no-op that starts every log, so there is nothing to back up before this index.
 INDEX_MIN = 2
-
-_Result = TypeVar("_Result")
-_Converted = TypeVar("_Converted")
 
 
 class Export:
@@ -144,11 +139,11 @@ class Exports:
         timer = self._loop.call_later(secs, on_timer)
         self._timers.add(timer)
 
-    def _run(
+    def _run[Result, Converted](
         self,
-        work: Callable[[], _Result],
-        convert: Callable[[_Result], _Converted],
-        done: Callable[[_Converted | Refusal], None],
+        work: Callable[[], Result],
+        convert: Callable[[Result], Converted],
+        done: Callable[[Converted | Refusal], None],
     ) -> None:
         """Runs `work` in the executor, then calls `done` with `convert(result)` or a `Refusal`."""
         if self._stopped:
@@ -160,11 +155,11 @@ class Exports:
         self._calls.add(call)
         call.add_done_callback(partial(self._on_call_done, convert, done))
 
-    def _on_call_done(
+    def _on_call_done[Result, Converted](
         self,
-        convert: Callable[[_Result], _Converted],
-        done: Callable[[_Converted | Refusal], None],
-        call: asyncio.Future[_Result],
+        convert: Callable[[Result], Converted],
+        done: Callable[[Converted | Refusal], None],
+        call: asyncio.Future[Result],
     ) -> None:
         """Delivers the result or the error of a call that `_run` has started."""
         self._calls.discard(call)

@@ -4,8 +4,6 @@
 and returns a list of steps instead. `Founder` carries out those steps.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 

@@ -15,8 +15,6 @@ Damaged data is *set aside*: it is no longer used, and the other members send a 
 See rules L2, L6, A8, A11 and A14 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -3,8 +3,6 @@
 The message names the missing members. It is repeated once a minute, and whenever they change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import structlog

@@ -9,8 +9,6 @@ A node that is new or has lost its log carries a non-voting flag in its log unti
 addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

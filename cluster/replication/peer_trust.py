@@ -16,8 +16,6 @@ believes former members, because they may have been added again.
 See rule A10 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from cluster.replication.core import Core

@@ -10,8 +10,6 @@ for a single broker, which runs without a cluster. `leading` holds the leader's 
 members, and is None on a node that does not lead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

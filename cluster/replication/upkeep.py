@@ -8,8 +8,6 @@
 The work runs slowly, in its own thread. LevelDB releases the interpreter lock while it works.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Executor

@@ -15,8 +15,6 @@ single broker calls `open_stores`, which refuses damaged data. A member of a clu
 may be closed and reopened while the node runs.
 """
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 from pathlib import Path

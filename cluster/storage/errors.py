@@ -17,8 +17,6 @@
 The package never deletes data in response to an error.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -25,8 +25,6 @@ matching row applies.
 | intact                     | intact                     | keep       | keep         |
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -10,8 +10,6 @@ not vote in elections until it has caught up.
 Call this module through `DataDirectory.open_member_stores`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Names and types come from the defaults in chart/values.yaml, and the names below
 settings of a node. This file adds only what a default cannot show.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`python -m deploy.release`: the command behind `make release`."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable, Iterator

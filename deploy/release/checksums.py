@@ -1,7 +1,5 @@
 """The folder of a release: its files, and their checksums as `sha256sum --check` reads them."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from pathlib import Path

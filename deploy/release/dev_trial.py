@@ -3,8 +3,6 @@
 It exits with an error if one of them fails. The web UI is expected on all systems but Windows.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Builds and checks each file of a release. All are made from the sdist, which proves it whole."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

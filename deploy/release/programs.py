@@ -1,7 +1,5 @@
 """Runs the programs that a release needs, and says why one failed or is missing."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

@@ -3,8 +3,6 @@
 It is copied into an empty folder and run there by that installation's Python, as a user's program.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

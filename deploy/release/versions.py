@@ -1,7 +1,5 @@
 """Checks that the sources agree on the version, and are ready to be released under it."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Writes every generated file: `python -m docs.generate`. A test fails if one is out of date."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Renders the pages of the Python API, in `docs/reference/api/`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from docs.generate.api_contents import COMMON, OUTBOX, PACKAGE, SUBJECTS, link_to, names_on

@@ -1,7 +1,5 @@
 """Lists the public names on each page of the Python API, and their order."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

@@ -4,11 +4,10 @@ It inspects the imported classes. Many methods of the blocking clients, and the 
 options of a task, are made at import time, so a tool that reads the source does not see them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re
+from annotationlib import Format, type_repr
 from collections.abc import Callable, Iterator
 from enum import Enum
 from operator import attrgetter
@@ -112,12 +111,17 @@ def _linked_base(thing: type) -> type | None:
 def _arguments(member: Any) -> list[str]:
     if not callable(member):
         return []
-    return [str(parameter) for parameter in inspect.signature(member).parameters.values()]
+    signature = inspect.signature(member, annotation_format=Format.STRING)
+    return [_parameter(parameter) for parameter in signature.parameters.values()]
 
 
 def _returned(member: Any) -> str:
     function = member.fget if isinstance(member, property) else member
-    return _typed(inspect.signature(function).return_annotation) if function else ""
+    return (
+        _typed(inspect.signature(function, annotation_format=Format.STRING).return_annotation)
+        if function
+        else ""
+    )
 
 
 def _is_made_by_callers(thing: type) -> bool:
@@ -148,7 +152,7 @@ def _code(text: str) -> str:
 
 
 def _signature(name: str, function: Callable[..., Any]) -> str:
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parameters = [
         parameter
         for parameter in signature.parameters.values()
@@ -182,7 +186,10 @@ def _default(value: object) -> str:
 
 def _typed(annotation: object) -> str:
     """A type as the source writes it."""
-    return annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+    if isinstance(annotation, str):
+        return annotation
+    text = re.sub(r"ForwardRef\('(.*?)'.*?\)", r"\1", type_repr(annotation))
+    return re.sub(r"\b(\w+\.)+|[~+]", "", text)  # without modules, and the marks of type variables
 
 
 def _in_cell(annotation: object) -> str:

@@ -1,7 +1,5 @@
 """Renders the first section of `docs/reference/command-line.md` from `taskq --help`."""
 
-from __future__ import annotations
-
 from taskq.cli.main import COMMON, summaries
 
 

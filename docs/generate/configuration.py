@@ -4,8 +4,6 @@ The tables come from the keys themselves, so they cannot differ from what is enf
 the page is written by hand, and is kept.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

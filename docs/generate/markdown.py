@@ -4,8 +4,6 @@ In docstrings, templates and generators, links are relative to `docs/`, such as 
 Their authors therefore need not know on which page the text will appear.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Renders `taskq.proto`, from which gRPC clients in any language are generated."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

@@ -4,8 +4,6 @@ The templates have the prose. Their `{names}` are replaced by numbers from the c
 registry, and example frames that the real codec has encoded.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from pathlib import Path

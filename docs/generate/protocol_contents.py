@@ -4,8 +4,6 @@ A new message is documented without an entry here. It goes to the page of its mo
 the page about tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Renders the table of REST routes, `docs/reference/rest-routes.md`."""
 
-from __future__ import annotations
-
 from docs.generate.markdown import finish_page
 from docs.generate.protocol_contents import link_to
 from taskq.registry import MESSAGE_OF, ROUTES

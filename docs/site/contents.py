@@ -5,8 +5,6 @@ list starts with the link to one page, and the text of that link is the page's n
 All paths here are relative to the root of the repository.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Pages keep their paths in the repository, so the same relative links work here and on a git host.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import posixpath

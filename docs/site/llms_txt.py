@@ -4,8 +4,6 @@ The site has the Markdown of each page at its path in the repository. The links 
 root of the site, so they work on any host and on disk.
 """
 
-from __future__ import annotations
-
 import re
 
 from docs.site.contents import INDEX, ITEM, resolve

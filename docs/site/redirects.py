@@ -5,8 +5,6 @@ to the page in that folder that has the anchor. The plugin mkdocs-redirects cann
 it has one target for each old address.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ list, and four spaces before a nested one. So each page is also rendered by Comm
 elements and words of both must be the same.
 """
 
-from __future__ import annotations
-
 import re
 from difflib import SequenceMatcher
 from html.parser import HTMLParser

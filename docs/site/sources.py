@@ -1,7 +1,5 @@
 """Pages for the source files and folders that the manual links to: the site needs no git host."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

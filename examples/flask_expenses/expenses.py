@@ -1,7 +1,5 @@
 """A Flask application whose task adds up a CSV file. `taskq worker expenses:app` runs the task."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `taskq worker imports:app` runs them, and the graph.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from pathlib import Path

@@ -7,8 +7,6 @@
 All of it is submitted at once, as one graph. The program only waits, and may be ended meanwhile.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from pathlib import Path

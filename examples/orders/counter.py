@@ -8,8 +8,6 @@ python counter.py wait NUMBER
 python counter.py ledger
 """
 
-from __future__ import annotations
-
 import sys
 from decimal import Decimal
 from uuid import NAMESPACE_URL, uuid5

@@ -3,8 +3,6 @@
 `taskq worker orders:app` runs it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal

@@ -3,8 +3,6 @@
 Like real ones they take an idempotency key: a repeated request with the same key has no effect.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing

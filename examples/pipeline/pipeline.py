@@ -10,8 +10,6 @@ memory here and tasks in the cluster stay few, however large the folder is. Prin
 end; ends with 1 if a file or a function failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

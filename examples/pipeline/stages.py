@@ -3,8 +3,6 @@
 `taskq worker stages:app` runs them.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -5,8 +5,6 @@
 Prints the ten most frequent words. Ends with 1 if a file could not be counted.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

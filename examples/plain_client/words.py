@@ -1,7 +1,5 @@
 """The work: plain functions of bytes. `taskq worker words:count_words --queue words` runs it."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

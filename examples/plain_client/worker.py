@@ -3,8 +3,6 @@
 The same from the command line: `taskq worker words:count_words --queue words --concurrency 2`.
 """
 
-from __future__ import annotations
-
 import logging
 
 import taskq

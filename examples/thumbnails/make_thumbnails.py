@@ -5,8 +5,6 @@
 Ends with 0 if every picture has a thumbnail, with 1 otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The tasks: each makes the thumbnail of one picture. `taskq worker thumbnails:app` runs them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from uuid import uuid4
 

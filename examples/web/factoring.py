@@ -1,7 +1,5 @@
 """The task: prime factors. `taskq worker factoring:app` runs it."""
 
-from __future__ import annotations
-
 import taskq
 
 app = taskq.App(queue="factoring")

@@ -9,8 +9,6 @@ nobody knows whether a submit was carried out, it is 504: POST again with the sa
 and there will be one task.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import AsyncGenerator

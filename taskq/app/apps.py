@@ -4,8 +4,6 @@ Some calls identify a task only by its name, id or unique key. The functions her
 such a call should use.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 

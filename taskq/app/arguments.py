@@ -8,8 +8,6 @@ sent.
 In a graph of tasks, an argument may be a *placeholder* for the future result of another task.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields

@@ -7,8 +7,6 @@ This is separate from `task.py` so that programs without workflows do not import
 engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, cast

@@ -17,8 +17,6 @@ after the server gets a stop signal, and the browser resumes with a new request.
 open until the task ends or an error occurs, because not every client is able to resume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

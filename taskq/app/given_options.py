@@ -11,8 +11,6 @@ A running task occupies a concurrency slot in its lane, and in each of its named
 option `until_end`, the task keeps those slots during retries and waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from enum import Enum

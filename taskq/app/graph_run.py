@@ -12,8 +12,6 @@ calculates how many children must end before another part can start, and suspend
 have ended. So the workflow resumes once for a group of parallel parts, and not once for each part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import lru_cache

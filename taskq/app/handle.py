@@ -4,8 +4,6 @@ A handle reads a task's status, result, output and logs, and can cancel the task
 of the low-level client, these decrypt results and convert them to Python values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeGuard, cast

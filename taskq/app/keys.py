@@ -20,8 +20,6 @@ Tags that come from arguments never make a submit fail by their length or number
 shortened, and excess tags are dropped with a warning.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -44,11 +42,11 @@ from taskq.warning import warn_caller
 
 # A fixed key, True (use all arguments), the names of some arguments, or a function of the
 # arguments.
-Unique = str | bool | Sequence[str] | Callable[..., Any]
+type Unique = str | bool | Sequence[str] | Callable[..., Any]
 # A lane, or a function of the arguments.
-Lane = str | int | UUID | Callable[..., Any]
+type Lane = str | int | UUID | Callable[..., Any]
 Tag = str | int | Callable[..., Any]
-Tags = Tag | Sequence[Tag]
+type Tags = Tag | Sequence[Tag]
 
 # One item of a unique key, as (name, label, value). It is written as `label=value`. The label is
 # the argument's name, in quotes if necessary.

@@ -5,8 +5,6 @@ classes extend the client's options in `taskq/client/submitting/options.py`. For
 and `tags`, the description given here is appended to the client's description.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

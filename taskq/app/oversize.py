@@ -4,8 +4,6 @@ The client raises ValueError for a signal or a graph that it knows to be too lar
 the cluster can tell. With this conversion, callers catch the same exception in both cases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

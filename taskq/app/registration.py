@@ -14,8 +14,6 @@ Python creates a new code object each time it executes a module. Comparing these
 distinguishes a reload from a name clash within one import.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

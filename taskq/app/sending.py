@@ -11,8 +11,6 @@ proves that a worker is running the workflow. A workflow that is called *directl
 function, runs without a cluster and has no lease.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID

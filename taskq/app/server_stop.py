@@ -8,8 +8,6 @@ signal. The original handlers still run.
 A stream gets a grace period after the signal, because not every reader can resume it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

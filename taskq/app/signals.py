@@ -6,13 +6,11 @@ A waiting workflow is suspended, and later runs again from the top. Each wait or
 is therefore recorded as a named step. Later runs reuse the step's stored result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 from zlib import crc32
 
 from taskq.app.apps import find_task
@@ -21,7 +19,7 @@ from taskq.client.asynchronous import AsyncClient
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.core import finish
 from taskq.client.features.talking import TimeLimit, not_answered
-from taskq.client.handle import source_of
+from taskq.client.handle import BaseHandle, source_of
 from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.functions.rules import NoRetry
@@ -40,7 +38,7 @@ from taskq.typed.codec import JSON
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, wait
-from taskq.workflows.children import ChildOfRun, H, named
+from taskq.workflows.children import ChildOfRun, named
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.receiving import AnswerWait, SignalLoop
 from taskq.workflows.runs.persistence.results import signal_value
@@ -62,13 +60,11 @@ from taskq.workflows.steps import constant, send_step, send_step_async
 if TYPE_CHECKING:
     from taskq.app.application import App
 
-Sent = TypeVar("Sent", default=Any)
-Reply = TypeVar("Reply", default=Any)
 
 Timeout = Duration | datetime | None
 
 
-class Signal(Generic[Sent, Reply]):
+class Signal[Sent = Any, Reply = Any]:
     """A kind of message that programs can send to workflows.
 
         approved = taskq.Signal("approved", str)
@@ -138,7 +134,9 @@ class Signal(Generic[Sent, Reply]):
     @overload
     def wait(self, *, timeout: Timeout = None, name: str | None = None) -> Sent: ...
     @overload
-    def wait(self, *handles: H, timeout: Timeout = None, name: str | None = None) -> Sent | H: ...
+    def wait[H: BaseHandle[Any]](
+        self, *handles: H, timeout: Timeout = None, name: str | None = None
+    ) -> Sent | H: ...
 
     def wait(self, *handles: Any, timeout: Timeout = None, name: str | None = None) -> Any:
         """Waits in a workflow for the next unread signal of this kind, and returns its value.
@@ -160,7 +158,7 @@ class Signal(Generic[Sent, Reply]):
     @overload
     async def wait_async(self, *, timeout: Timeout = None, name: str | None = None) -> Sent: ...
     @overload
-    async def wait_async(
+    async def wait_async[H: BaseHandle[Any]](
         self, *handles: H, timeout: Timeout = None, name: str | None = None
     ) -> Sent | H: ...
 

@@ -5,8 +5,6 @@ from this module to each declaration: a hash of the code, the time of its last c
 modules that the worker has not imported.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import pkgutil

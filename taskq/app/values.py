@@ -1,13 +1,11 @@
 """Defines `taskq.Value`, through which a running task publishes its state to other programs."""
 
-from __future__ import annotations
-
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, Self, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 from uuid import UUID
 
 from taskq.app.sending import Addressee, Target
-from taskq.app.signals import DeclaredType, Sent, check_text
+from taskq.app.signals import DeclaredType, check_text
 from taskq.app.value_limit import value_size_max
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.calls.moment import Duration
@@ -27,7 +25,7 @@ if TYPE_CHECKING:
     from taskq.app.application import App
 
 
-class Value(Generic[Sent]):
+class Value[Sent = Any]:
     """A named piece of state that a task or workflow publishes.
 
         stage = taskq.Value("stage", str)
@@ -159,7 +157,7 @@ class Value(Generic[Sent]):
         return ValueWatch(self.name, self._type, Addressee(of, queue, app, "of"), timeout)
 
 
-class ValueWatch(Generic[Sent]):
+class ValueWatch[Sent = Any]:
     """The iterator that `Value.watch` returns. It holds no resources, so it need not be closed."""
 
     def __init__(

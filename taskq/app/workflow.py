@@ -5,12 +5,10 @@ engine in `taskq/workflows/` does not import `taskq.app`, so the engine learns a
 through the methods of `Workflow`.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from taskq.app.apps import find_task
 from taskq.app.arguments import Arguments
@@ -29,11 +27,8 @@ from taskq.workflows.runs.run import running_workflow
 if TYPE_CHECKING:
     from taskq.app.application import App
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class Workflow(Task[P, R]):
+class Workflow[**P, R](Task[P, R]):
     """A task whose function may run steps and submit children. `App.workflow` creates it."""
 
     def __init__(self, app: App, name: str, function: Callable[P, R], *task_args: Any) -> None:

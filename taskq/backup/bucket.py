@@ -3,8 +3,6 @@
 `store.py` documents the interfaces `Store` and `Sink`, which are implemented here.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -4,8 +4,6 @@ The node reads a snapshot of its state from its own disk, and sends it in chunks
 connection. A change of leader does not affect the transfer. If the node stops, the backup fails.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import zlib

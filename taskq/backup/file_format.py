@@ -18,8 +18,6 @@ There are three kinds of record:
 Each record is verified as it is read. Only the end record proves that the file is complete.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import struct

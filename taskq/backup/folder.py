@@ -4,8 +4,6 @@ A backup is written to NAME.PID.part, and renamed once it is completely on disk.
 documents the interfaces `Store` and `Sink`, which are implemented here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Parses the path or S3 URL that a user passes to `taskq backup`."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

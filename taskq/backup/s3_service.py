@@ -4,8 +4,6 @@ It retries transient failures, and turns errors into messages that tell the user
 Credentials, endpoint and region are configured in the same way as for Amazon's own tools.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -13,8 +13,6 @@ wrote `taskq-20261226T021700Z.backup`. For such files, the time and the cluster 
 *head*, which is the file's first record.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable, Iterator

@@ -7,8 +7,6 @@ The methods raise FileNotFoundError for a missing backup, and FileExistsError fo
 taken. Other failures raise OSError or StoreError.
 """
 
-from __future__ import annotations
-
 import errno
 import sys
 from collections.abc import Callable

@@ -12,8 +12,6 @@ If a value cannot be checked completely, it is accepted, because the worker vali
 Error messages never quote a value, because arguments may be confidential.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

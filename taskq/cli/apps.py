@@ -1,7 +1,5 @@
 """Imports the user's app for the commands that take a MODULE:APP argument."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ Commands use the class `Command`, which turns an exception into a message and an
 that connect to a cluster add `pass_client` or `cluster_options`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import traceback
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 import click
@@ -54,8 +52,6 @@ _CELERY_UUID_VERSION = 4
 # Matches a message that begins with an identifier, such as "taskq-1" or "raft.peers". Such a
 # message must not be capitalized.
 _LEADING_NAME = re.compile(r"[\w-]*(\d|\.\w)")
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Failure(TaskqError):

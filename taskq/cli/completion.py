@@ -1,7 +1,5 @@
 """Implements `taskq completion`, and completes queue names by querying the cluster."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import CompletionItem, get_completion_class
 

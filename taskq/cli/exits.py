@@ -1,7 +1,5 @@
 """Defines the exit codes of the `taskq` command. They are stable, so scripts may rely on them."""
 
-from __future__ import annotations
-
 OK = 0
 FAILED = 1
 USAGE = 2

@@ -1,7 +1,5 @@
 """Lets the process exit cleanly even if its output cannot be written or its threads are stuck."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@
 which keeps start-up fast.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import io

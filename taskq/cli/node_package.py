@@ -5,8 +5,6 @@ The user's module may come first on `sys.path`, so a process calls `import_node_
 to the app there.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib.machinery import PathFinder
 from importlib.util import module_from_spec

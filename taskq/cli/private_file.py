@@ -1,7 +1,5 @@
 """Writes files that contain secrets, such as private keys."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,16 +4,12 @@ The first signal raises `Interrupted`. Later signals raise nothing, because an i
 could leave a child process or a folder behind. The clean-up has its own timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
 from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Self, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any, Self
 
 _STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
@@ -101,7 +97,7 @@ class StopSignals:
         if self._first_signal and not self._ignored:
             raise Interrupted(self._first_signal)
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs a coroutine to its end; a signal cancels it and raises Interrupted."""
         # No signal may interrupt the creation or the closing of the event loop.
         with self.held(), asyncio.Runner() as runner:

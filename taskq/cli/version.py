@@ -3,8 +3,6 @@
 The output includes the supported feature levels.
 """
 
-from __future__ import annotations
-
 from importlib import metadata
 
 from taskq.cli.node_package import import_node_package

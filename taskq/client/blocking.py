@@ -7,9 +7,6 @@ A client can be shared between threads. It also works in a forked child, which o
 connection.
 """
 
-from __future__ import annotations
-
-import inspect
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -54,6 +51,7 @@ from taskq.client.submitting.keywords import takes
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.messages.flow import Submit
+from taskq.primitives.signatures import signature_of
 from taskq.primitives.tracebacks import hides_variables
 
 
@@ -339,7 +337,7 @@ def _blocking_session_method[**P, Value](
     A session's state belongs to the event loop, so the whole method runs there.
     """
     # The index of `timeout` in `args`, which does not include `self`.
-    timeout_index = list(inspect.signature(method).parameters).index("timeout") - 1
+    timeout_index = list(signature_of(method).parameters).index("timeout") - 1
 
     def wrapper(self: WorkerSession, /, *args: P.args, **kwargs: P.kwargs) -> Value:
         keywords: dict[str, Any] = kwargs  # The same dictionary, with a type that allows lookups.

@@ -21,8 +21,6 @@ that follow this rule. Put code that needs asyncio, such as `send` or `asyncio.g
 function, and pass that function to `on_loop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect
@@ -31,8 +29,8 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from enum import Enum, auto
-from types import FunctionType
-from typing import Any, Concatenate, TypeVar
+from types import FunctionType, GenericAlias
+from typing import Any, Concatenate, get_args
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.network.channel import Channel
@@ -41,11 +39,10 @@ from taskq.client.runtime import eager
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ProtocolError
+from taskq.primitives.signatures import set_signature, signature_of
 
 # The number of records that a listing requests per page.
 PAGE_COUNT = 500
-
-Value = TypeVar("Value")
 
 
 class Caller(Enum):
@@ -303,7 +300,7 @@ def converting[Owner, **P, Value, Converted](
     def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Converted:
         return convert(self, finish(method(thread_core(self), *args, **kwargs)))
 
-    return described_as(method, wrapper, convert.__annotations__["return"])
+    return described_as(method, wrapper, signature_of(convert).return_annotation)
 
 
 def iterating[Owner, **P, Value](
@@ -328,15 +325,17 @@ def iterating[Owner, **P, Value](
             while True:
                 yield finish(anext(values))
 
-    return described_as(method, wrapper, method.__annotations__["return"].removeprefix("Async"))
+    (yielded,) = get_args(signature_of(method).return_annotation)
+    return described_as(method, wrapper, GenericAlias(Iterator, yielded))
 
 
-def described_as[Value](method: Any, function: Value, returns: str = "") -> Value:
+def described_as[Value](method: Any, function: Value, returns: object = None) -> Value:
     """Gives a blocking function the name, docstring, signature and source of `method`."""
     wrapper: Any = functools.update_wrapper(function, method)  # type: ignore[arg-type]
-    returns = returns or method.__annotations__["return"]
-    wrapper.__annotations__ = {**method.__annotations__, "return": returns}
-    wrapper.__signature__ = inspect.signature(method).replace(return_annotation=returns)
+    signature = signature_of(method)
+    if returns is not None:
+        signature = signature.replace(return_annotation=returns)
+    set_signature(wrapper, signature)
     # `update_wrapper` has set `__wrapped__` to `method`, which would make `unittest.mock` treat the
     # blocking method as async. The attribute must stay, for `get_type_hints` and `getsource`. So
     # point it at a plain function that has the globals and source location of `method`.

@@ -8,8 +8,6 @@ a database outbox or a parent workflow may not have sent yet.
 class, and also decode the results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol

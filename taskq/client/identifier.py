@@ -15,8 +15,6 @@ In each millisecond the counter starts at a random value, and then increases by 
 processes from generating the same id.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time
@@ -41,7 +39,7 @@ _BUFFER_SIZE: Final = 256
 # Packs an id from 8 bytes of time and counter, 4 more bytes of the counter, and 4 random bytes.
 _pack: Final = Struct(">QI4s").pack
 
-TaskIdLike = UUID | str | bytes
+type TaskIdLike = UUID | str | bytes
 
 
 class IdSource:

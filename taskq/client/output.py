@@ -9,8 +9,6 @@ number. ORIGIN identifies the output itself, so that the cluster can refuse an o
 as one from an earlier task with the same id. An ORIGIN of 0 skips that check.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -15,8 +15,6 @@ Handles from outside a pipeline do not prefetch, so they always notice that a ta
 (promise P7 in `docs/reference/promises.md`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -3,8 +3,6 @@
 The client asks the cluster why the task has not ended, and appends the answer to the message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ The protocol's records, such as `TaskView`, contain plain numbers and bytes. The
 convert them to dataclasses with enums, UTC datetimes and UUIDs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime

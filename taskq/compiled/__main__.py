@@ -4,8 +4,6 @@ This is a quiet version of `taskq compile`, and takes no arguments. The exit cod
 fails.
 """
 
-from __future__ import annotations
-
 import sys
 
 from taskq.compiled.installation import compile_in_place, is_compiled

@@ -5,8 +5,6 @@ hook is installed only if no source file has changed since it was compiled. A st
 therefore never hides an edit.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection

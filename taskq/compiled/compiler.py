@@ -3,8 +3,6 @@
 `installation.py` runs this module in a subprocess, in which mypy and setuptools are available.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -4,8 +4,6 @@ No wheel is built. The result therefore does not depend on how taskq was install
 installer's cache.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import sys

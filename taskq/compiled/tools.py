@@ -4,8 +4,6 @@ Missing Python packages are installed into a temporary folder, so the program's 
 modified. This also works in environments without pip, such as those that uv creates.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -4,8 +4,6 @@ The application adds tasks to the outbox table inside its own transactions, and 
 committed rows to the cluster.
 """
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 
 from taskq.outbox.table import INDEXES, NAME

@@ -4,8 +4,6 @@ The output uses only syntax that every version of taskq understands. A line that
 syntax is never changed. If a line cannot be translated, a ValueError says what to write instead.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from contextlib import suppress

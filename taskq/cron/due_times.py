@@ -15,8 +15,6 @@ A search can be expensive. It counts its work in an `Effort` object, in units ca
 the caller can keep to a budget.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ month.
 A set of days within a month is a bit mask, in which bit N stands for day N.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from calendar import FRIDAY, monthrange
 from datetime import datetime, timedelta

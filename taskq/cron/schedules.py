@@ -4,8 +4,6 @@ Clients and the cluster's leader both use this module, so that they read a timin
 The module also warns about timings that are valid, but probably not what the user intended.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

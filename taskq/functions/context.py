@@ -12,8 +12,6 @@
 A run occupies one of the worker's slots, under a lease that the worker keeps extending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import copy

@@ -7,8 +7,6 @@ again with the same arguments, and aborts it as soon as Django is set up.
 Django is imported only if the environment refers to a Django project.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import json

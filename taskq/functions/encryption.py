@@ -22,8 +22,6 @@ A task encrypts everything it stores with the same key as its payload. The submi
 read the results even during a key rotation.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -18,8 +18,6 @@ come next, followed by the traceback. In this example, the message has two lines
 The last line is a summary. If the task fails permanently, the cluster keeps it as the reason.
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 from pathlib import Path

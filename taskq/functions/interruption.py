@@ -11,8 +11,6 @@ A function may finish at the very moment at which it is stopped. Its caller ther
 longer be raised.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import queue

@@ -9,8 +9,6 @@ A task's default name includes its module's name. Using the importable name ensu
 submitter and the worker agree, no matter how each of them was started.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -12,8 +12,6 @@ Any thread may call this code, but it uses no locks. After a timeout or a cancel
 raises RunStopped at an arbitrary point in the task's thread, which could leave a lock held.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import numbers

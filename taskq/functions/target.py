@@ -4,8 +4,6 @@ Users pass a target on the command line. A worker also passes a target to each o
 processes, which import the object for themselves.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import os

@@ -10,8 +10,6 @@ An invalid request produces a `Refusal`, which is returned rather than raised. A
 exception from `apply` is a bug, and stops the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 

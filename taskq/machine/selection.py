@@ -6,8 +6,6 @@ proposes `ActOnIds` commands in batches. These commands skip tasks that have cha
 selection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskq.errors import ErrorCode, Refusal, refuse

@@ -1,7 +1,5 @@
 """Defines the problem codes that a cluster's status reports for its member nodes."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

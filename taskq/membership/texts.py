@@ -4,8 +4,6 @@ Nodes write these messages. Other nodes and the command line, possibly of anothe
 them. The wording must therefore not change.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -7,8 +7,6 @@ The encoding has one line per event. A line consists of a letter for the kind of
 the name of the step that waits for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ deployed version of the app's code. The handlers are in `taskq/machine/catalogue
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from taskq.commands import ListLimit, MaybeQueue, Stale

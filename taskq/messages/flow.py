@@ -8,8 +8,6 @@ why the task is waiting.
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple
 

@@ -8,8 +8,6 @@ same id in another queue yields a different keyed id. An API key that is limited
 cannot submit a keyed id directly.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 # The name of the submit option that requests a keyed id. Its value is the request's hash, in hex.

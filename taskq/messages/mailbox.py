@@ -6,8 +6,6 @@ A workflow *closes* a signal name to stop receiving such signals.
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from taskq.commands import Stale, Wait

@@ -8,8 +8,6 @@ pattern.
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from taskq import limits

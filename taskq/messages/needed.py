@@ -7,8 +7,6 @@ then finds such a task with `FindNeededTask`, and claims it with `ClaimById`.
 The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from taskq import levels, limits

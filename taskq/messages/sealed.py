@@ -12,8 +12,6 @@ Valid UTF-8, JSON and msgpack never begin with the byte 0xc1. The encryption its
 `taskq/functions/encryption.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

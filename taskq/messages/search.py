@@ -6,8 +6,6 @@ A *failure group* consists of the tasks that failed with the same error type and
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from taskq import limits

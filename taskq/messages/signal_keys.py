@@ -10,8 +10,6 @@ key is normally reused only by the automatic retries of one request, so it is ke
 exception is a generated key that has already arrived twice, which is kept like a user's key.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MARK: Final = "8a51b9e0"

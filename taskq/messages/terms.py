@@ -12,8 +12,6 @@ a new command. The values are encoded as follows:
 `taskq/client/submitting/options.py` documents each option for users.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

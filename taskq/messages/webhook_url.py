@@ -4,8 +4,6 @@ The node's gateway process delivers webhooks. It checks the URLs that pass here 
 `webhooks` settings.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple

@@ -7,8 +7,6 @@ A task may have a unique key. If another task already holds that key, the cluste
 the new task as a duplicate, and merges the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache, partial

@@ -10,8 +10,6 @@ back before they are sent. That read must not use the isolation level "serializa
 would then conflict with concurrent inserts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

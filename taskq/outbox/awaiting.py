@@ -7,8 +7,6 @@ A program may also mistake the coroutine for a task's handle, and await the coro
 commit. Python gives no warning at all in that case.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

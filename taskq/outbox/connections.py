@@ -4,8 +4,6 @@ Connections are recognized by the names of their classes, so a library is import
 application uses it. A connection may be wrapped, for example by a pool or a tracing library.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ one table. On PostgreSQL they take *turns*: a relay works on the table only whil
 holds an advisory lock.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import selectors

@@ -5,8 +5,6 @@ signal's value is already serialized and encrypted. The relay that sends the row
 neither the app's code nor its encryption keys.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any, NamedTuple
 from uuid import UUID

@@ -21,8 +21,6 @@ Each relay keeps its own floor in memory, and uses it only while an old snapshot
 valid only on the server where it was found, because ids may be drawn again after a failover.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -4,8 +4,6 @@ At first, such a task is only a row in the application's database. The cluster l
 time after the commit. So the handle polls for the task before it waits for the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@
 connections for the relay, which sends committed rows to the cluster.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary

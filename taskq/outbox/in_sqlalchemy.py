@@ -5,8 +5,6 @@ latency, this module also sends a session's rows right after the commit. The mod
 if the application uses SQLAlchemy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

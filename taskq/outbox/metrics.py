@@ -1,7 +1,5 @@
 """Serves Prometheus metrics about relays, which send the rows of outbox tables to the cluster."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator, Sequence

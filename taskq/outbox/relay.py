@@ -8,8 +8,6 @@ Several relays may serve one table, and then take turns (see `database.py`). A `
 their queries by skipping the ids of deleted rows.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

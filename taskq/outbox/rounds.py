@@ -8,8 +8,6 @@ storing the id of the key's current holder in the row. The second round sends th
 A full cap is identified by the message with which the cluster refuses a task.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import Counter

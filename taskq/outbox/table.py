@@ -17,8 +17,6 @@ Several conditions add 0 to a column, as in `state + 0`. This keeps the database
 index on that column. Those queries have a faster way to find their rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import IntEnum
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The protocol's validation accepts only the exact base types. Calling `str()` is 
 it may return an enum member's name instead of its value.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,14 +1,9 @@
 """Provides hints for the mypyc compiler, without a run-time dependency on `mypy_extensions`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
-
-_Class = TypeVar("_Class", bound=type)
 
 
-def mypyc_attr(*, acyclic: bool) -> Callable[[_Class], _Class]:
+def mypyc_attr[Class: type](*, acyclic: bool) -> Callable[[Class], Class]:
     """Returns a class decorator that has no effect in pure Python.
 
     The compiler treats it as `mypy_extensions.mypyc_attr`. `acyclic` promises that instances are

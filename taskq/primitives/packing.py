@@ -1,7 +1,5 @@
 """Selects the fastest installed msgpack library for a node's records, log entries and replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

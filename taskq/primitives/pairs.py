@@ -7,8 +7,6 @@ Each pair has this layout, with big-endian sizes:
 A chunk is a sequence of complete pairs. Keys are in ascending order, within and across chunks.
 """
 
-from __future__ import annotations
-
 import struct
 
 _SIZES = struct.Struct(">II")

@@ -1,7 +1,5 @@
 """Builds a `NamedTuple` from validated fields, more than twice as fast as its constructor."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 _new: Final[Any] = tuple.__new__

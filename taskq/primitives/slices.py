@@ -4,13 +4,9 @@ Such a generator yields wherever it can be paused, so that its caller can do oth
 Its return value is the result of the computation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import TypeVar
 
-Value = TypeVar("Value")
-Steps = Generator[None, None, Value]
+type Steps[Value] = Generator[None, None, Value]
 
 
 def finish[Value](steps: Steps[Value]) -> Value:

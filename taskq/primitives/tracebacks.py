@@ -3,8 +3,6 @@
 Error trackers and debug pages display the local variables of each frame in a traceback.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Callable

@@ -16,8 +16,6 @@ chooses each request id from 1 to 2^63-1. No two of its unanswered requests may 
 The codes and fields of all messages come from `taskq.registry`. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, NamedTuple

@@ -9,8 +9,6 @@ The callers in `cluster/server` and `taskq/client` manage the sockets, timeouts 
 must close the connection after a ProtocolError.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq.commands import PROTOCOL_VERSION, Hello

@@ -4,8 +4,6 @@ A node uses this module if the first bytes of a connection are not a taskq frame
 with Redis clients, because taskq and Redis both use port 6379 by default.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 

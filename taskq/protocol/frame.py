@@ -6,8 +6,6 @@ type byte, so it ranges from 1 to `FRAME_SIZE_MAX` + 1.
 Clients and nodes both use this module through `connection.py`. It does not interpret payloads.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

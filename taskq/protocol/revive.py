@@ -8,8 +8,6 @@ A newer node may append additional fields. These are ignored, so that old client
 a cluster is upgraded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

@@ -8,8 +8,6 @@ The lengths of arrays and maps are therefore always limited. In large payloads, 
 values is limited as well.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -4,8 +4,6 @@ Users keep such values in caches and session stores, which outlast a deploy. A f
 pickled as a list of its values, so add a new field at the end, and give it a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 The names follow OpenTelemetry's semantic conventions for messaging. Long values are truncated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from uuid import UUID

@@ -4,8 +4,6 @@ The metrics follow the semantic conventions for messaging. Nothing is recorded u
 has configured a meter provider.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from opentelemetry import metrics

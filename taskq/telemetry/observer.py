@@ -10,15 +10,11 @@ real observers, which call the program's own samplers and span processors, and s
 exceptions. `Guarded` wraps each real observer, so that a telemetry error never fails the operation.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from uuid import UUID
-
-Value = TypeVar("Value")
 
 _log = logging.getLogger("taskq.telemetry")
 # Whether a telemetry error has been logged. Later errors are dropped, to avoid flooding the log.
@@ -57,7 +53,7 @@ class Observer:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """Finishes the observation. `error` is the exception that the operation raised, if any."""
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         """Receives the operation's result, and returns it unchanged."""
         return value
 
@@ -113,7 +109,7 @@ class Guarded(Observer):
                 self.inner = inner
         return self
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         if self.inner is not None:
             with harmless():
                 self.inner(value)
@@ -143,7 +139,7 @@ class GuardedSend(SendObserver):
             self.commands = self._guarded.inner.commands
         return self
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         return self._guarded(value)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:

@@ -10,8 +10,6 @@ Until the program configures a tracer provider, nothing is recorded, and each po
 lookup in `sys.modules`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
@@ -25,7 +23,6 @@ from taskq.telemetry.observer import (
     Observer,
     RunOutcome,
     SendObserver,
-    Value,
     harmless,
 )
 
@@ -76,7 +73,7 @@ def sending(commands: list[Any], client_id: str, *, of_children: bool = False) -
     )
 
 
-def traced(command: Value) -> Value:
+def traced[Value](command: Value) -> Value:
     """Adds the current span's context to the headers of a submit that will be sent later."""
     if is_configured():
         with harmless():

@@ -11,8 +11,6 @@ with the operation's result. The spans use OpenTelemetry's names for messaging o
 `points.py` imports this module only after the program has configured a tracer provider.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
@@ -32,7 +30,7 @@ from taskq.errors import TaskqError
 from taskq.messages.steps import RESUMED_HEADER
 from taskq.results import ClaimedTask, TaskState
 from taskq.telemetry import attributes, instruments, spans
-from taskq.telemetry.observer import ObservedRun, Observer, RunOutcome, SendObserver, Value
+from taskq.telemetry.observer import ObservedRun, Observer, RunOutcome, SendObserver
 from taskq.telemetry.trace_context import IN_TRACE, Outgoing, carrying, with_context, within_context
 
 # The `error.type` of a run whose process died.
@@ -104,7 +102,7 @@ class RecordedSend(SendObserver):
                 links += spans.link_to(task.headers, _task_attributes(task))
         return spans.begin("send", self._queue, SpanKind.PRODUCER, span_attributes, links)
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         self._answers = cast("Sequence[object]", value)
         return value
 
@@ -161,7 +159,7 @@ class RecordedReceipt(Observer):
         self._tasks: list[ClaimedTask] = []
         self._began_ns = time.time_ns()
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         self._tasks = cast("list[ClaimedTask]", value)
         return value
 
@@ -245,7 +243,7 @@ class RecordedSettlement(Observer):
         self._answers: Sequence[TaskState | TaskqError] = ()
         self._began_ns = time.time_ns()
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         self._answers = cast("Sequence[TaskState | TaskqError]", value)
         return value
 
@@ -316,7 +314,7 @@ class RecordedRun(Observer):
         self._token: Token[Context] = contexts.attach(context)
         return self
 
-    def __call__(self, value: Value) -> Value:
+    def __call__[Value](self, value: Value) -> Value:
         ended = cast("RunOutcome", value)
         if not ended.ok:
             error_type = attributes.type_in(ended.error)

@@ -4,8 +4,6 @@ This module needs the optional `opentelemetry` library. It is imported only afte
 configured a tracer provider.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from importlib import metadata

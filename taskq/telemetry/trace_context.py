@@ -4,8 +4,6 @@ This module does not import OpenTelemetry, so the HTTP and gRPC gateway can use 
 library.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Defines `Broker`, the in-memory broker that tests use in place of a real cluster."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Mapping

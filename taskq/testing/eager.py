@@ -9,8 +9,6 @@ The tasks pass through the broker as always. Three rules differ from `Broker.run
 The clients call this module through `taskq/client/runtime/eager.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -7,8 +7,6 @@ Time is virtual, and moves only in `advance`. The engine uses no sockets or thre
 thread-safe, so `Broker` guards it with a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple

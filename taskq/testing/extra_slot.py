@@ -5,8 +5,6 @@ background thread that runs the awaited tasks in the meantime. Real workers do t
 their running tasks are waiting.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -6,8 +6,6 @@ The plugin deliberately has no entry point. With one, pytest would import taskq 
 do not use it. That import would also happen before coverage measurement starts.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Exposes the in-memory test broker on a local TCP port, for programs that connect by URL."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Defines the variant of the test broker that `taskq dev` serves where no node can run."""
 
-from __future__ import annotations
-
 import time
 
 from taskq.client.runtime.loop_thread import loop_thread

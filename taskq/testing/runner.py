@@ -12,8 +12,6 @@ therefore defers a merged wait until no other task is ready. It then changes the
 when one child has ended", and sends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

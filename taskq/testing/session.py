@@ -1,7 +1,5 @@
 """Implements the server side of one connection to the in-memory test broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -13,8 +13,6 @@ task can use the test's database connections:
 that is the thread that holds the test's transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -3,8 +3,6 @@
 Only the asyncio transport is replaced. The rest of the client is the same code as in production.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

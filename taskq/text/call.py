@@ -5,8 +5,6 @@ Celery's own logs, the arguments are taken from the headers `argsrepr` and `kwar
 with any serializer, and respects any text that the task's sender has put in those headers.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Parses and formats durations such as `5`, `5s`, `500 ms`, `1h30m`, `2 days` or `PT5M`."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from functools import lru_cache

@@ -4,8 +4,6 @@ It accepts the byte-order marks, UTF-16 and CR LF line endings that Windows edit
 rejects legacy code pages, because a file does not say which code page it uses.
 """
 
-from __future__ import annotations
-
 import codecs
 
 # UTF-32 must be tested first, because its byte-order mark begins with the mark of UTF-16.

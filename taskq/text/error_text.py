@@ -19,8 +19,6 @@ All nodes of a cluster must compute the same `summary`, even during an upgrade. 
 function therefore needs a new version of the cluster's rules (`taskq/levels.py`).
 """
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from typing import NamedTuple

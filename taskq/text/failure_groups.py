@@ -4,8 +4,6 @@ A node uses this module to group the tasks in one page of results. Its clients u
 groups of several pages. A failure's place is the file and function that raised the error.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, TaskState

@@ -1,7 +1,5 @@
 """Detects IPv4 addresses that the operating system would interpret in a surprising way."""
 
-from __future__ import annotations
-
 import re
 
 

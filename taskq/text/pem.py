@@ -4,8 +4,6 @@ PEM (RFC 7468) is base64 between lines of dashes. OpenSSL finds a block only if 
 ASCII and begin at the start of a line.
 """
 
-from __future__ import annotations
-
 import re
 
 from taskq.text.encoding import NotText, decode

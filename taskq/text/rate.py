@@ -4,8 +4,6 @@ All nodes of a cluster parse rates with this module, and must get the same resul
 upgrade. So accepting a new spelling needs a new version of the cluster's rules (`taskq/levels.py`).
 """
 
-from __future__ import annotations
-
 import math
 import re
 from fractions import Fraction

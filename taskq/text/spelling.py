@@ -4,8 +4,6 @@ A value that was copied from a web page or a chat may have typographic quotes an
 A value from an environment file may still have its quotes, because Docker does not remove them.
 """
 
-from __future__ import annotations
-
 import unicodedata
 
 # The soft hyphen, zero-width characters, direction marks and the byte-order mark.

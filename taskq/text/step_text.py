@@ -3,8 +3,6 @@
 These texts are stored in errors and step names, so the wording must not change.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from contextlib import suppress

@@ -3,8 +3,6 @@
 In the tag `order_id:4711`, `order_id` is the label and `4711` is the value. The label is optional.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from taskq.limits import TAG_SIZE_MAX

@@ -11,8 +11,6 @@ Three kinds of characters need treatment:
   marks need not be paired, so a line can still be truncated or wrapped anywhere.
 """
 
-from __future__ import annotations
-
 import re
 
 _LTR_MARK = "\u200e"

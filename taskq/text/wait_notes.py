@@ -5,8 +5,6 @@ stores and indexes it. A resumed workflow parses the note to find where it was s
 workflows contain the notes of earlier releases, so the wording must not change.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -6,8 +6,6 @@ sentences about one task, and `waiting_words` into a short phrase for a table of
 Some causes come from flow control: lanes, limits and blocks.
 """
 
-from __future__ import annotations
-
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.results import CYCLE_COUNT_MAX, Cause, WaitCode
 from taskq.text.duration import duration_text

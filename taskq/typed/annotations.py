@@ -4,8 +4,6 @@ A shape converts the values of one annotation to plain data (which JSON or msgpa
 back. `signature.py` uses this module for each parameter of a task and for its result.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 import typing

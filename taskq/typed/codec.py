@@ -8,8 +8,6 @@ Tuples are decoded as lists. `Codec.flaw` finds unsupported values, so that call
 with a precise error. Without that check, `json` would silently turn the key 1 into "1".
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

@@ -13,8 +13,6 @@ A shape raises `Mismatch` for a value that does not fit its annotation. The subc
 that the receiver would get an altered value.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import deque

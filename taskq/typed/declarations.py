@@ -5,8 +5,6 @@ for a class that is defined later in the file, or imported under `TYPE_CHECKING`
 return such names as forward references instead.
 """
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Callable

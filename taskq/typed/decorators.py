@@ -15,8 +15,6 @@ to that value. Otherwise, the wrapper's own annotation applies.
 If the source is inconclusive, the inner signature is used, and `Callee.doubt` names the decorator.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import functools

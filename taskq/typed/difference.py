@@ -7,8 +7,6 @@ Comparing with `==` would not be enough. It does not say where the values differ
 NaN and for classes without `__eq__`, and it is true for named tuples of different classes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import deque

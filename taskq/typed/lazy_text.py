@@ -4,8 +4,6 @@ Lazy text behaves like a string, but is not an instance of `str`. It is evaluate
 serialized, so a translation uses the sender's language. This module never imports Django.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any

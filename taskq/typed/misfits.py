@@ -12,8 +12,6 @@ A "time constraint" is a pydantic rule that a date must be in the future. Reader
 constraints, because the date can pass while the result is stored.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime

@@ -8,8 +8,6 @@ An unknown rule becomes the empty schema `{}`, which accepts anything. The worke
 such values.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any
 

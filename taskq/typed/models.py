@@ -11,8 +11,6 @@ guarantees:
 Neither library is imported unless the program already uses it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import inspect

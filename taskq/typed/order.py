@@ -7,8 +7,6 @@ Once serialized, a set looks like any other list. To find the lists that need so
 walks the serialized data and the original value together.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections import OrderedDict, deque

@@ -4,8 +4,6 @@ In a graph of tasks, one task can take the result of another as an argument. Whi
 being declared, a placeholder represents that result.
 """
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 _ADVICE = (

@@ -11,18 +11,14 @@ package find it in the context variable `current`. If there is none, they genera
 check all constraints.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 from taskq.typed.difference import MASK, field_names, is_equal
-
-R = TypeVar("R")
 
 # A patch that adds missing values to serialized data. For example, `{"lines": {"0": {"id": 7}}}`
 # turns `{"lines": [{}]}` into `{"lines": [{"id": 7}]}`. List indexes are written as strings.
@@ -49,7 +45,7 @@ class Reading:
         # How often `key_of` has seen each checksum.
         self._counts: dict[int, int] = {}
 
-    def __call__(self, convert: Callable[..., R], *args: Any) -> R:
+    def __call__[R](self, convert: Callable[..., R], *args: Any) -> R:
         """Calls `convert(*args)` with this reading as the current one."""
         token = current.set(self)
         try:
@@ -57,7 +53,7 @@ class Reading:
         finally:
             current.reset(token)
 
-    def checking_time(self, read: Callable[[Any], R], data: object) -> R:
+    def checking_time[R](self, read: Callable[[Any], R], data: object) -> R:
         """Calls `read(data)` with the date constraints enabled, and disables them afterwards."""
         self.checks_time = True
         try:

@@ -7,8 +7,6 @@ Unknown fields in the data are not an error, because a newer version of the prog
 them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import inspect

@@ -7,8 +7,6 @@ A program that does not have the annotation may need to imitate `write`. `key_fo
 for that, such as "plain" (leave the data unchanged). It returns "" if there is no such rule.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Sequence

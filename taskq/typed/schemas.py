@@ -6,8 +6,6 @@ call must accept everything that a worker can read, which may be more. For examp
 validation uses only that schema.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Hashable

@@ -4,8 +4,6 @@ A shape converts the values of one type annotation to plain data and back. Plain
 or msgpack can encode. For example, the shape for `date` writes a date as "2030-01-31".
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

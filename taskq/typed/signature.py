@@ -8,8 +8,6 @@ back (`read`). A value that does not match its annotation is normally rejected, 
 - A result is stored whenever it can be serialized at all, because the work is already done.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect

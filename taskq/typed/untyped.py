@@ -4,8 +4,6 @@ Without an annotation, the receiver cannot rebuild an object. These values there
 data, such as strings, numbers, lists and dicts.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any
 

@@ -4,8 +4,6 @@ The cluster needs the machine to know which workers this one replaces. The web U
 workers` show a retirement and a failed deploy.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

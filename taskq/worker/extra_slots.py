@@ -13,8 +13,6 @@ A short delay before step 2 gives other workers a chance to claim the needed tas
 run, more standstills are likely. The worker then skips the delay for a while (urgent mode).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

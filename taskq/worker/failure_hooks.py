@@ -4,8 +4,6 @@ These hooks normally run in the process that ran the task. That is not possible 
 died, or if the cluster refuses the task's result afterwards. This module handles those two cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

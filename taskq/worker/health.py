@@ -4,8 +4,6 @@ The probes run on the event loop that sends the worker's heartbeats. So they fai
 hangs, but not if the tasks are merely busy. Both also fail if the worker is stuck (`watchdog.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -6,8 +6,6 @@ fail if the first worker holds a port or a lock.
 This module reads Linux's /proc, so it finds nothing on other systems.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -5,8 +5,6 @@ A hurried shutdown skips that wait. This module records which kind of shutdown w
 `Worker` carries it out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

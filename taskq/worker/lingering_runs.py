@@ -10,8 +10,6 @@ as soon as a task is ready in one of them. If the last slot is taken during a re
 workflow's own child, the read is sent again in that form, and the first reply counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import partial

@@ -7,8 +7,6 @@ A claim cannot select tasks by their options, so the ban covers all tasks. It be
 task arrives, or at the start if the app defines one. It ends after a streak of other tasks.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from taskq.results import ClaimedTask

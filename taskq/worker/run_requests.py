@@ -3,8 +3,6 @@
 `Worker` passes each request here, and this module chooses how to send it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from taskq.client.leases.held import Held

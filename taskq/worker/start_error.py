@@ -1,7 +1,5 @@
 """Describes why a worker could not start, for `taskq reload` and the web UI."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Sequence

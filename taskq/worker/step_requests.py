@@ -4,8 +4,6 @@ After a temporary error, a request is retried for as long as the worker holds th
 request types are safe to repeat. In each function, `held` contains the worker's leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

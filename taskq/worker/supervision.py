@@ -10,8 +10,6 @@ The two sides may be of different versions of taskq, so a report's fields are on
 In a worker that `taskq up` has not started, the functions here do nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

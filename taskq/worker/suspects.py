@@ -12,8 +12,6 @@ delay. They cannot wait in the worker, because a crash would cost them their lea
 This module reads no clock. The caller passes in the time, in seconds.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Holds a worker's connection to the cluster, which all parts of the worker share."""
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ probes. A worker that makes progress in spite of a hang is merely slow, and only
 process pool needs no watchdog, because it kills a process whose run does not stop.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -14,8 +14,6 @@ For example, if a queue's share is 2.5 slots:
 The worker also prefetches the tasks that it expects to start within `HORIZON_SECS`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

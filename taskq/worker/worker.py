@@ -16,8 +16,6 @@ A shutdown normally waits for running tasks. A *hurried* shutdown, as after a se
 not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

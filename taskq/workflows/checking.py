@@ -13,8 +13,6 @@ The cluster numbers the events of a workflow in order. `Step.made` is the number
 creation, and `Step.number` is the number of its result, or 0 if it has none yet.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence

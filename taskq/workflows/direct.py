@@ -6,8 +6,6 @@ soon as the child is submitted. When nothing else can happen, it fires the next 
 waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -15,8 +15,6 @@ Only the first call of the hooks runs the workflow's function, and decides the o
 calls merely report errors, so they cannot roll back a transaction that wrapped the first call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn

@@ -10,8 +10,6 @@ A part can refer only to earlier parts, so there are no cycles. `docs/reference/
 the format.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

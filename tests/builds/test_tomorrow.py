@@ -1,7 +1,5 @@
 """Only thorough tests run tomorrow's version, so this one tells early that it cannot be made."""
 
-from __future__ import annotations
-
 import ast
 
 from taskq.results import Stats

@@ -10,8 +10,6 @@ To try an upgrade by hand (docs/operations/upgrade.md), build it with `python -m
 tests.builds.tomorrow FOLDER`.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the state and the log of a data folder through the storage API, with a checksum of each."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path

@@ -14,8 +14,6 @@ them. `--again` recreates them, until the version is listed in `chaos/live/relea
 versions have no fixtures.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

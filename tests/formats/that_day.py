@@ -4,8 +4,6 @@ Nothing in the folder has expired at that time. `python -m tests.formats.that_da
 process, whose clock starts at KEPT_AT.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generates reproducible samples of the bytes that nodes and clients exchange."""
 
-from __future__ import annotations
-
 from typing import Any, get_type_hints
 from unittest.mock import patch
 

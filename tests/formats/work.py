@@ -1,7 +1,5 @@
 """Fills a cluster with tasks in every state, configured queues, a worker and its claims."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -4,8 +4,6 @@ This needs two Python environments, so only `make test-leveldb` collects this fi
 passes the second environment in OTHER_PYTHON.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -1,7 +1,5 @@
 """Provides an address at which connection attempts hang, without being accepted or refused."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Sends requests to a node's monitoring port, as a health probe does."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Checks a program with pyright, the type checker that many editors use."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@ connection share the loop, deadlines and durations therefore behave as on an idl
 to read the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The health check of docker-compose.yaml, run as Docker does: it asks the node, and no proxy."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

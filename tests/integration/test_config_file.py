@@ -1,7 +1,5 @@
 """The configuration read from a real file: what can go wrong before the first key is seen."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A log that nobody reads keeps nobody: lines are dropped, and counted where they are missing."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -1,7 +1,5 @@
 """What the tests' own `until` returns, and what it says when it fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.waiting import NeverHappened, until, until_async

@@ -8,8 +8,6 @@ The fork goes through an intermediate process that exits at once. The test proce
 node, so it can wait for, stop and kill the node like any other child.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import functools

@@ -4,8 +4,6 @@ This checks that no test depends on the date. A preloaded library moves the date
 forward by DAYS, and time then passes normally. It needs Linux and a C compiler.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

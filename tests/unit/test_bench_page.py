@@ -1,7 +1,5 @@
 """The pages of measurements say what the results of the present version say, and nothing else."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

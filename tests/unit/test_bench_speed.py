@@ -1,7 +1,5 @@
 """The loads of `bench.speed`, its accounting of tasks, and its lines in RESULTS.md."""
 
-from __future__ import annotations
-
 from collections import Counter
 from statistics import median
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The configuration: precedence, every mistake at once, contradictions, and what people see."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping
 from pathlib import Path

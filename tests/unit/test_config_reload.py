@@ -1,7 +1,5 @@
 """A configuration that changes while the node runs: what is taken over, refused, or waits."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The pages for contributors name code and tests; each of them exists."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """Text files as programs save them: the same text, or the reason why there is none."""
 
-from __future__ import annotations
-
 import codecs
 
 import pytest

@@ -1,7 +1,5 @@
 """No page or message has taskq installed by its name, which a stranger could register."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -7,8 +7,6 @@ builds objects of other packages. Imports make no circle, and no package uses th
 of another. Each rule is also shown to catch a bad snippet.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,7 +1,5 @@
 """Logs: one JSON object per line, or text; levels; the standard library's loggers, too."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

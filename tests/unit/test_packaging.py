@@ -1,7 +1,5 @@
 """What pyproject.toml, the constraints and the hooks promise to each other."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

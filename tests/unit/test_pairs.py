@@ -1,7 +1,5 @@
 """Packed pairs: what comes back is what went in, and nothing else is taken."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

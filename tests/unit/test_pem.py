@@ -1,7 +1,5 @@
 """Certificates and keys as people save them: read all the same, or the reason why not."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

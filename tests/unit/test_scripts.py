@@ -4,8 +4,6 @@
 for the author to read line by line.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

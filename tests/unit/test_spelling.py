@@ -1,7 +1,5 @@
 """Single values with what quotes, editors and web pages add to them."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.text.spelling import plain, strange_signs, trimmed, with_plain_spaces

@@ -1,7 +1,5 @@
 """How we write, where a machine can tell. Each rule is also shown to catch a bad snippet."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """No traceback shows a key, in a message or in the variables of a frame."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 

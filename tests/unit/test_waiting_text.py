@@ -1,7 +1,5 @@
 """One sentence for each code, with the numbers that belong to it."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.results import Cause, WaitCode

@@ -1,7 +1,5 @@
 """Watched files: what counts as a change, when it is told, and what does not stop the watch."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The caller's measuring loops, which the programs of all systems share."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The loads of `bench.workflows.coroutines`. Prints the processor time of each, as JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

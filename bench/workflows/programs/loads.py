@@ -1,7 +1,5 @@
 """The measuring loops that the workflow programs of all systems share."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -3,8 +3,6 @@
 All messages go to one node. Its gateway must refuse them within the attack's memory limit.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import AsyncIterator, Awaitable
 from functools import cache

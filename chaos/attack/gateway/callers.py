@@ -1,14 +1,12 @@
 """Clients for REST, gRPC and the web UI. They rotate over the nodes, and can use any key."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote
 from uuid import UUID
 
@@ -25,8 +23,6 @@ from cluster.gateway.rest.fields import shown_terms
 from taskq.client.display.notation import REST, converter, name_in
 from taskq.fields import Content, ListOf, TermTexts, core_of, kinds_of, record_in
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
-
-Value = TypeVar("Value")
 
 # So many requests of one row at once. A node takes a quarter of a second to refuse a key.
 AT_ONCE = 64

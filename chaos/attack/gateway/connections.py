@@ -1,14 +1,12 @@
 """Attacks the gateway with slow connections, and with too many connections."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct
 from collections.abc import Collection
 from contextlib import suppress
 
-from chaos.attack.gateway.callers import FIRST, OTHERS, Answer, Value, bearer, callers, together
+from chaos.attack.gateway.callers import FIRST, OTHERS, Answer, bearer, callers, together
 from chaos.attack.gateway.keys import expect
 from chaos.attack.scene import GATEWAY_SETTINGS, Scene
 from chaos.attack.stranger import Closed, Stranger
@@ -127,7 +125,7 @@ async def _waiting(scene: Scene, tries: Tries) -> None:
                 await asyncio.sleep(DRIP_SECS)
 
 
-async def _first(futures: Collection[asyncio.Future[Value]], count: int) -> list[Value]:
+async def _first[Value](futures: Collection[asyncio.Future[Value]], count: int) -> list[Value]:
     """The results of the first `count` that end."""
     done: asyncio.Queue[asyncio.Future[Value]] = asyncio.Queue()
     for future in futures:

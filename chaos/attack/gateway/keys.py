@@ -1,7 +1,5 @@
 """Attacks the gateway with missing, wrong and revoked API keys, and with insufficient roles."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Tests cross-site requests, which another site sends through a logged-in admin's browser."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from chaos.attack.gateway.callers import Answer, Http, callers, together

@@ -4,8 +4,6 @@ It sends the requests of `chaos.attack.queues` through REST, gRPC and the web UI
 features that only the gateway has: `Idempotency-Key`, events and streams.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64decode, urlsafe_b64decode

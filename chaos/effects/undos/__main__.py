@@ -1,7 +1,5 @@
 """Runs random workflows with declared undos under faults, and checks their side effects."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

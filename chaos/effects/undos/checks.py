@@ -3,8 +3,6 @@
 Like a payment provider, the checks ignore an effect whose idempotency key they have seen before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from chaos.effects.undos.play import Line, Outcome

@@ -1,7 +1,5 @@
 """Runs a program on the test broker, injects its faults, and acts as the operator."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

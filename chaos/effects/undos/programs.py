@@ -4,8 +4,6 @@ A program acts on items: it does them, undoes them, or ships them in a commit. I
 coroutine, and the plain form is made by deleting `async` and `await`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from itertools import count

@@ -1,7 +1,5 @@
 """Defines the exercises. Each starts and ends with a healthy cluster, or raises `Failed`."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs `traffic.py` in a pod in a separate namespace, like a user's application."""
 
-from __future__ import annotations
-
 import json
 import select
 import shutil

@@ -1,7 +1,5 @@
 """Applies the Helm chart in the ways that Flux and Argo CD do, without running those tools."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

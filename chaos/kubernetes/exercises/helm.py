@@ -1,7 +1,5 @@
 """Installs and changes a cluster with the Helm chart, using TLS and API keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

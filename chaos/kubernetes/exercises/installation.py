@@ -1,7 +1,5 @@
 """A cluster with TLS and keys in a namespace. Subclasses install and change it with their tool."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

@@ -1,7 +1,5 @@
 """Installs the production overlay, with a further overlay that adapts it to the test cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Stores the results of the exercises, and renders their table in README.md for `make docs`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

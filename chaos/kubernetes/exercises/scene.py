@@ -1,7 +1,5 @@
 """Gives an exercise access to the installation, its pods and its clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

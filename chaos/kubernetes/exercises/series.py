@@ -5,8 +5,6 @@
 The checkers need the whole history of a cluster, so all exercises of a series share their verdict.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

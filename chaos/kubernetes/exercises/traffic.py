@@ -4,8 +4,6 @@ Each line of standard input is a JSON list: a method of `Traffic` and its argume
 a line of JSON with `result` or `error`. All pods have the monotonic clock of this machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -3,8 +3,6 @@
 A kubelet deletes a pod's logs with the pod, so each log file is opened as soon as it exists.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

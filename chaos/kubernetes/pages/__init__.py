@@ -1,7 +1,5 @@
 """Tests the guides in `deploy/k8s` by running their commands on a real Kubernetes cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Simulates a user who follows the guides, with one shell in a copy of `deploy/k8s`."""
 
-from __future__ import annotations
-
 import re
 import select
 import shlex

@@ -9,8 +9,6 @@ In an output, `...` stands for any text within a line, or alone on its line for 
 The width of spaces and empty lines do not count.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

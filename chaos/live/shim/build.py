@@ -1,7 +1,5 @@
 """Compiles the disk library, and caches the result for each version of its C sources."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

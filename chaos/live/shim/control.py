@@ -5,8 +5,6 @@
 - `side/kept/` has deleted files, and copies of memory-mapped files.
 """
 
-from __future__ import annotations
-
 import mmap
 import shutil
 import struct

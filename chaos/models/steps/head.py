@@ -1,7 +1,5 @@
 """Models the state machine's records of a workflow, and how each log entry changes them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from chaos.models.steps.rule import Variant

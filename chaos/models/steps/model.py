@@ -1,7 +1,5 @@
 """Defines the states and transitions of a workflow, its current run and its environment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Defines the model's workflows, and computes a run's next request from the records it knows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple

@@ -25,8 +25,6 @@ lowest number. Each signal is handled once. Nothing is shipped after a refund. A
 compensated, and has cancelled exactly its earlier children.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

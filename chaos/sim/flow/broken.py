@@ -4,8 +4,6 @@ See `chaos.sim.broken`. The oracle's reference machine has the same bug, so only
 in `shows` can detect it.
 """
 
-from __future__ import annotations
-
 import itertools
 from contextlib import ExitStack
 from typing import Any

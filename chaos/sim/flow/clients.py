@@ -4,8 +4,6 @@ The producers use only a few keys, lanes and limits, so that their tasks compete
 operator lifts all blocks, and every task must end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -4,8 +4,6 @@ The schedules expire after the faults end. A clock that is a year ahead therefor
 additional due times.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Checks that a unique key never has a duplicate task, and is never held without a task."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from chaos.sim.flow.task import Known

@@ -1,7 +1,5 @@
 """Tracks tasks and leases through the committed entries, and notifies the checkers."""
 
-from __future__ import annotations
-
 from itertools import filterfalse
 from typing import Any
 

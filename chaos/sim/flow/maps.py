@@ -4,8 +4,6 @@ Each increment must count once, and each version must have only one successor. A
 writes that were acknowledged before it.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """Checks that no task starts in violation of a rate, a concurrency limit, a pause or a block."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence, Set
 from typing import Any

@@ -1,7 +1,5 @@
 """The state that the flow control checkers keep for each task."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
 

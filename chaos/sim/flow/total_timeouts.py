@@ -1,7 +1,5 @@
 """Checks that a total timeout cancels its task neither too early nor too late."""
 
-from __future__ import annotations
-
 from chaos.sim.flow.task import Known
 from chaos.sim.world import World
 from taskq.commands import QueryStatus

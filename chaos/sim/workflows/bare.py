@@ -4,8 +4,6 @@ Commands that arrive together share a log entry, and the state machine is restar
 Run it with `python -m chaos.sim.workflows.bare FIRST:END`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

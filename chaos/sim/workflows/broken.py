@@ -1,7 +1,5 @@
 """Deliberately broken builds that each omit one workflow rule, in the node or in the worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs workflows, carts and output on the simulation's clients, and watches each entry."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The API key comes from the call's metadata. The client's address comes from the 
 the TCP connections on behalf of the gRPC server (see `relay.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.gateway.grpc.relay import Relay, RelayedConnection

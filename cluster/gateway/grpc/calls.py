@@ -14,8 +14,6 @@ A `row` is the registry's description of a command, and `row.shape` is the comma
 `reservation` is one call's share of the gateway's memory budget for replies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

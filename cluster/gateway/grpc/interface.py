@@ -5,8 +5,6 @@ reflection services. It does not listen on the gRPC port itself. A relay accepts
 connections, and forwards their bytes to the server (see `relay.py`).
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Most limits apply only to untrusted connections. A connection becomes trusted wi
 that has a valid API key. If authentication is off, all connections are trusted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress

@@ -7,8 +7,6 @@ taskq's own commands and replies are named tuples, and a tuple nested in one is 
 Each field has a kind, which describes the field's type and limits (see `taskq.fields`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial

@@ -8,8 +8,6 @@ SO_REUSEPORT. The gRPC server therefore listens on an abstract Unix socket, and 
 did not come through this relay. TLS passes through unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

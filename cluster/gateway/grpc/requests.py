@@ -5,8 +5,6 @@ larger. For example, an empty task takes two bytes on the wire, but decodes to a
 module therefore counts the values in a large message before decoding it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import cache
 from typing import Any

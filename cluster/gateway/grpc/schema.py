@@ -16,8 +16,6 @@ command. A row refers to these named tuple classes:
 - `row.member`: the answer to one member of a batch, or None if the command is not a batch.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from functools import cache

@@ -5,8 +5,6 @@ that code comes from the gRPC library, for example after a broken connection. In
 client cannot know whether the call was carried out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any
 

@@ -14,8 +14,6 @@ renews their leases. A task therefore keeps its lease while the stream is open, 
 the stream breaks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

@@ -16,8 +16,6 @@ the web UI also sends its origin in the header `Taskq-Page`. Another site cannot
 because the CORS rules in this module never allow that header.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

@@ -3,8 +3,6 @@
 It checks each request, routes it to a handler, and turns any error into an error response.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from urllib.parse import quote, unquote

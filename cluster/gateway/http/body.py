@@ -10,8 +10,6 @@ Budgets and CPU time are shared fairly between tenants. A tenant is the group of
 restricted to the same queue pattern.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque
@@ -29,7 +27,7 @@ from cluster.gateway.upstream.keys import KeyCheck, Rights
 from cluster.gateway.upstream.memory import Memory, Reservation, answer_memory
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
-from taskq.primitives.slices import Steps, Value
+from taskq.primitives.slices import Steps
 
 # The key under which the ASGI scope holds the request's `Body`.
 SCOPE_NAME = "taskq.body"
@@ -202,7 +200,7 @@ class Body:
             text = f"the body is larger than {self._bodies.size_max} bytes (api.body_size_max)"
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text, headers={"Connection": "close"})
 
-    async def paced(self, steps: Steps[Value], size: int = 0) -> Value:
+    async def paced[Value](self, steps: Steps[Value], size: int = 0) -> Value:
         """Runs the generator `steps` in short time slices, and returns its result.
 
         The generator may report its memory use through `hold` or `charge`, and is paused while that
@@ -216,7 +214,7 @@ class Body:
             if results:  # empty if `steps` is unfinished, because the memory ran out
                 return results[0]
 
-    def _run_while_memory_lasts(self, steps: Steps[Value]) -> Steps[list[Value]]:
+    def _run_while_memory_lasts[Value](self, steps: Steps[Value]) -> Steps[list[Value]]:
         """Runs `steps` for as long as enough memory is free.
 
         Returns a list with the result, or an empty list if the work must wait for memory.

@@ -3,8 +3,6 @@
 Behind a trusted reverse proxy, the address comes from the proxy's forwarding headers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address

@@ -9,8 +9,6 @@ when to give up on a client. In h11, `their_state` is the progress of the client
 `our_state` is the progress of the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

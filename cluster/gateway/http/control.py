@@ -1,7 +1,5 @@
 """Lets the HTTP application control a request's connection in ways that ASGI does not offer."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 
 # The key under which `scope["state"]` holds the request's `ConnectionControl`.

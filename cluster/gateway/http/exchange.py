@@ -4,8 +4,6 @@
 messages and the events of h11, the HTTP parser.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

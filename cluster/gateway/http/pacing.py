@@ -8,14 +8,12 @@ between tenants. A tenant is the group of API keys that are restricted to the sa
   between its slices while another tenant is active.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from time import monotonic
 
 from cluster.gateway.upstream.large_commands import Activity
-from taskq.primitives.slices import Steps, Value
+from taskq.primitives.slices import Steps
 
 # The first slice of ordinary work is long enough for most requests to finish.
 FIRST_SLICE_SECS = 0.002
@@ -33,7 +31,7 @@ class Pacer:
         # `note(tenant)` records that a tenant has sent a request.
         self.note = self._activity.note
 
-    async def run(self, steps: Steps[Value], tenant: str, *, heavy: bool) -> Value:
+    async def run[Value](self, steps: Steps[Value], tenant: str, *, heavy: bool) -> Value:
         """Runs the generator `steps` to its end, and returns its result."""
         try:
             _run_slice(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
@@ -60,7 +58,7 @@ class Pacer:
             await asyncio.sleep(PAUSE_SECS if is_other_tenant_active else 0)
 
 
-def _run_slice(steps: Steps[Value], secs: float) -> None:
+def _run_slice[Value](steps: Steps[Value], secs: float) -> None:
     """Advances `steps` for about `secs` seconds, and raises StopIteration when it finishes."""
     end = monotonic() + secs
     next(steps)

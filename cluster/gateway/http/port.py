@@ -6,8 +6,6 @@ parsed at once. Adding these limits to such a server would mean using its privat
 would then have to pin the version of a package that users' applications also depend on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from functools import partial

@@ -3,8 +3,6 @@
 The `type` of a problem is taskq's error code, such as NOT_FOUND.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """A timer for the timeouts of an HTTP connection, which can be started, stopped and suspended."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -17,8 +17,6 @@ This module logs the everyday commands that come from the web UI.
 `delete` also work on older clusters.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256

@@ -4,8 +4,6 @@
 key share results. The functions at the end parse the request parameters that several views use.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from functools import partial

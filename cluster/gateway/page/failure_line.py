@@ -8,8 +8,6 @@ The headline is the original error, here `OSError: full`. Each addition becomes 
 texts do not change, and each is parsed by the module that writes it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from taskq.messages.undos import split_undo_note

@@ -5,8 +5,6 @@ builds the view of the groups. It also finds the dead tasks of one group, so tha
 all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple

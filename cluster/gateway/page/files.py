@@ -4,8 +4,6 @@ The URL of every file except `index.html` contains a hash of all the files. A br
 cache the files forever, and still loads the new ones after an upgrade.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 

@@ -5,8 +5,6 @@ user can edit the arguments of an ended task and submit them as a new task. A ta
 further options, such as `unique` or `tags`, stored as strings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping
@@ -23,7 +21,7 @@ from taskq.functions.function import PayloadError, arguments
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.messages.flow import NewTask
 from taskq.messages.terms import RULES, read_tags
-from taskq.primitives.slices import Steps, Value
+from taskq.primitives.slices import Steps
 from taskq.results import FINAL_STATES, TaskDetails
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.typed.codec import CONTENT_TYPE_HEADER
@@ -38,7 +36,7 @@ SHOWN_COUNT = 40
 _SLICE_COUNT = 200
 
 
-async def paced(steps: Steps[Value]) -> Value:
+async def paced[Value](steps: Steps[Value]) -> Value:
     """Runs the generator `steps` without blocking the event loop, and returns its result.
 
     This is used for validation, which can take long with a complex published schema.

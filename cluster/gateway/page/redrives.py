@@ -1,7 +1,5 @@
 """Tells the web UI what redrives of a workflow from a step would repeat."""
 
-from __future__ import annotations
-
 from functools import partial
 from uuid import UUID
 

@@ -4,8 +4,6 @@ A view is the JSON data for one screen, which the browser polls. A scan is one p
 count. An action changes something in the cluster.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import partial

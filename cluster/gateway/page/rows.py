@@ -1,7 +1,5 @@
 """Formats tasks for the tables of the web UI, and explains why a task is waiting."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

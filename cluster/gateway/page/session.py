@@ -12,8 +12,6 @@ not enough, because browsers treat all ports of a host as one site. Each request
 have the header `Taskq-Page`, which the gateway's CORS rules never allow another origin to set.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress

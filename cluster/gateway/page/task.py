@@ -9,8 +9,6 @@ awaited together. A long timeline is abridged, and a `Gap` replaces each range o
 Encrypted data is called *sealed*. The view shows a placeholder instead of such data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace

@@ -13,8 +13,6 @@ leases are not renewed automatically. The cluster forgets a stand-in soon after 
 its last claim have ended (see `taskq/machine/live/worker.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import OrderedDict

@@ -9,8 +9,6 @@ parse a response that contained them as JSON.
 Functions that return `Steps` are generators, which yield wherever the work may be paused.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

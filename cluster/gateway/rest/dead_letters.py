@@ -5,8 +5,6 @@ A place consists of a time of death (8 bytes) and a task's id (16 bytes). It ser
 the query `ListDead`, and is valid on every node.
 """
 
-from __future__ import annotations
-
 from cluster.gateway.upstream.broker import GATEWAY, Broker
 from cluster.gateway.upstream.memory import Reservation
 from taskq.commands import ListDead

@@ -11,8 +11,6 @@ fields. This module adds three special kinds:
 Functions that return `Steps` are generators, which yield wherever the work may be paused.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import cache

@@ -10,8 +10,6 @@ A client can resume from that cursor on any node. A subscriber that reads too sl
 disconnected, and then resumes from the last `id` that it received.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
 

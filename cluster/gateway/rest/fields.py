@@ -8,8 +8,6 @@ a `JsonType`.
 payloads and results.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Container, Mapping

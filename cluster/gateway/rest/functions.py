@@ -9,8 +9,6 @@ same key. A definition therefore cannot create a task that the caller could not 
 Functions that return `Steps` are generators, which `Body.paced` runs in short time slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any

@@ -12,8 +12,6 @@ cancels a task, are copied from the general document unchanged.
 Methods that return `Steps` are generators, which `Body.paced` runs in short time slices.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable

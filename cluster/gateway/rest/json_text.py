@@ -16,8 +16,6 @@ JSON. The parser's methods return `Steps`, which are generators that yield where
 - It cannot pause, so a body of 15 MB would keep all other clients waiting for about 0.2 s.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import json

@@ -11,8 +11,6 @@ The parameter `schemas` holds the document's named schemas. A function that retu
 adds the referenced schema to `schemas`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ from the final `end` event gets the status 204. A stream fetches the next page o
 has received the previous page, so nothing piles up for a slow client.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncGenerator
 from typing import Annotated, NamedTuple

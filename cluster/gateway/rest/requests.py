@@ -5,8 +5,6 @@ other requests in between. Functions that return `Steps` are generators, which y
 work may be paused.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -8,8 +8,6 @@ fields of the command that the route or its path determines. `Body.paced` runs l
 short time slices.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping

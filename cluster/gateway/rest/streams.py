@@ -5,8 +5,6 @@ slot. A stream ends early when its client disconnects, when its API key is revok
 rights, or when the node stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing

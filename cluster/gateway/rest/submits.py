@@ -8,8 +8,6 @@ fingerprint of the request to the terms (see `repeats.py`). Functions that retur
 generators, which `Body.paced` runs in short time slices.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.requests import Request

@@ -9,8 +9,6 @@ A request can contain two unrelated keys:
 - The *unique key* identifies the workflow's task. It is the option `unique` in the field `start`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 from urllib.parse import urlencode
 from uuid import UUID

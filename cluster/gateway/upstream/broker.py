@@ -13,8 +13,6 @@ When a client disconnects, its call is cancelled. A long poll is then withdrawn 
 any tasks that the call has claimed are released.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -10,8 +10,6 @@ No other process has access to the channel, so the node trusts the addresses. Th
 the node closes its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

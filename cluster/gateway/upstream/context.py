@@ -1,7 +1,5 @@
 """Defines the objects that the gateway passes to its HTTP, gRPC and webhook interfaces."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The cluster recognizes a repeated command by its id. The gateway retries a comma
 lost, so it generates any id that the client left out. A `shape` is the class of a command.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -4,8 +4,6 @@ The node's answer is cached for a second, so a busy client costs one check per s
 only decides whether the gateway reads a request. The node checks the key again for each command.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ The node does nothing else while it decodes, logs and applies a command. While a
 active, the gateway therefore splits large batches into pieces, and pauses after each large command.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator

@@ -6,8 +6,6 @@ All clients with the same API key share a link, with two exceptions:
 - Long polls use separate links, so that they never delay other calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Collection

@@ -7,8 +7,6 @@ The node writes the secrets to an anonymous file. The gateway process inherits t
 it whenever it needs a secret.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterable

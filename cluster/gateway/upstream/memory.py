@@ -8,8 +8,6 @@ for the requests of other keys. This also prevents a deadlock between requests t
 of the memory that they need.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

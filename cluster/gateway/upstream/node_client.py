@@ -4,8 +4,6 @@ The gRPC worker streams and the webhook dispatcher manage their leases with the 
 `SessionLink`. That class expects an `AsyncClient`, and `NodeClient` takes its place.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

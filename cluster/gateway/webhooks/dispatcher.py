@@ -9,8 +9,6 @@ takes over its deliveries. A `Keeper` from the client library claims the deliver
 leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hmac

@@ -5,8 +5,6 @@ because the settings may have changed. IP addresses are checked before each atte
 records can change.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 from urllib.parse import quote

@@ -11,8 +11,6 @@ Newer clusters also limit how many deliveries they hand out per receiver. The li
 apply in addition.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

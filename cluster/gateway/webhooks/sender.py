@@ -5,8 +5,6 @@ Changing the DNS record after the check therefore cannot redirect the request. R
 and cookies are not used, and the body of the response is not read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -4,8 +4,6 @@ A node that discards its data loses its vote. The log may also hold the only cop
 So `Keeper` discards the data only once the other members have a majority without this node.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from cluster.replication.core import Core

@@ -4,8 +4,6 @@ The stores hold the Raft log and the state that results from applying it. `membe
 node that runs without a cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Retries writes to a failing disk, with exponential backoff."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from inspect import isawaitable

@@ -4,8 +4,6 @@ Connections between nodes are one-way. So a node dials the members of its cluste
 non-member that is connected to it, such as a node that is being added or was removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from cluster.replication.links.environment import Network

@@ -4,8 +4,6 @@ A `Build` is a version of taskq together with the range of levels that it suppor
 `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from importlib import metadata
 
 from taskq.levels import Build

@@ -3,8 +3,6 @@
 The first byte of each message is its channel. `Links` uses it to choose the message's handler.
 """
 
-from __future__ import annotations
-
 RAFT = b"\0"  # Raft messages, for the driver
 FOUNDING = b"\1"  # founding a cluster
 SNAPSHOT = b"\2"  # a whole state, for a node that is too far behind

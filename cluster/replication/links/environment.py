@@ -1,7 +1,5 @@
 """Bundles the clocks, threads and network that a node uses, so that tests can replace them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -3,8 +3,6 @@
 A note (`note.py`) is the first message on each connection, and is repeated every few seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

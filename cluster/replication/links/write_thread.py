@@ -4,8 +4,6 @@
 wait for that on the leader and on a follower, although the log has no use for the future.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread

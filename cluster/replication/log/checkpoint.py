@@ -9,8 +9,6 @@ node keeps those entries, because any node may be the next leader. `kept_size_ma
 that a member that is permanently too slow fills no disk (rule A11 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 `LogJournal` reports each change of the log to this cache, and decides when to evict entries.
 """
 
-from __future__ import annotations
-
 from cluster.storage.log.log_store import LogStore
 
 # (command, index, term), as in PySyncObj. `LogStore` and `LogBatch` use (index, term, command).

@@ -7,8 +7,6 @@ The newest entries are cached in memory: about 4 MiB, or up to 8 MiB while they 
 Older entries are read from disk on demand.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.replication.log.entry_cache import Entry, EntryCache, index_of

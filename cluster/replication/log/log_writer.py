@@ -5,8 +5,6 @@ and are synced after the interval. A new term, a vote or a truncation is always 
 delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

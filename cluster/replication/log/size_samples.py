@@ -3,8 +3,6 @@
 The estimates decide how many old entries are dropped when the log is shortened.
 """
 
-from __future__ import annotations
-
 from taskq.limits import MIB
 
 # A *sample* records how many bytes had been appended when the log reached a certain index. One is

@@ -1,7 +1,5 @@
 """Builds the hints and commands that help operators add a node to the cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

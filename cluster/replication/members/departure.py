@@ -10,8 +10,6 @@ refusing requests. Without a grace period, it refuses them immediately.
 See rule A10 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 # REST and gRPC connections are closed this long before the grace period ends, because their

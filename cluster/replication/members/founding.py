@@ -24,8 +24,6 @@ This module does no I/O. It returns steps, which `founder.py` carries out.
 See rule A9 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@
 kind, and its fields. A `members` field holds the sorted node ids from the sender's `raft.peers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

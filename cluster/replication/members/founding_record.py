@@ -8,8 +8,6 @@ A node calls `claim_folder` before it opens anything else in the folder (rule A9
 `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -7,8 +7,6 @@ the members are, but this message helps nodes whose log is outdated:
 - A node that was removed while it was offline learns of its removal.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgpack

@@ -7,8 +7,6 @@ At startup, the roster reads the entries that are not applied yet. After that, t
 (`LogJournal`) notifies the roster of every append and truncation.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_entry

@@ -13,8 +13,6 @@ The list of founding members has neither an entry nor a record. Its index is 0.
 See rule A10 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 

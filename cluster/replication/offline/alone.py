@@ -8,8 +8,6 @@ moves the counter for fencing tokens far ahead. Such a token identifies one clai
 entries may have issued tokens that must not be reused.
 """
 
-from __future__ import annotations
-
 from cluster.replication.log.journal import STAND_IN
 from cluster.replication.members.founding_record import as_only_member
 from cluster.replication.members.voters import Voter

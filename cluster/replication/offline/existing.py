@@ -8,8 +8,6 @@ a cluster id that was found through a host name needs confirmation. Either a sec
 it too, or the answer must stay the same for longer than DNS records are cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets

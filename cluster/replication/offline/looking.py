@@ -4,8 +4,6 @@ If a cluster has lost its majority, an operator uses this to choose the node to 
 folder holds the Raft *log*, and the *state* that results from applying the log.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -5,8 +5,6 @@ uncommitted ones, so it loses none of its own data. Entries that only the lost n
 and there is no way to tell which ones they were.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ warning follows if the peer stays away. The warning comes later for a peer that 
 stop or is not a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum

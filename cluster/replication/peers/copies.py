@@ -16,8 +16,6 @@ The real node is the process that answers at the node's address. If neither proc
 the one that connected first counts as the real node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Opens one connection to another node: resolves its address, connects, and authenticates."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

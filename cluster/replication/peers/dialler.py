@@ -16,8 +16,6 @@ connection (see `copies.py`).
 See rule A13 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

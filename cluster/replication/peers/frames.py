@@ -12,8 +12,6 @@ The sequence number is not sent, because both sides count the frames. So the rec
 frame that was injected, lost, repeated or reordered.
 """
 
-from __future__ import annotations
-
 import hmac
 from struct import Struct
 

@@ -18,8 +18,6 @@ node ids, the cluster ids and the format version.
 The acceptor checks the ids only after the proof, and reports the result in the verdict.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Collection
 from enum import IntEnum

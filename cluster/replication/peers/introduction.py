@@ -5,8 +5,6 @@ version. It is also read before the peer is authenticated, so it is kept simple:
 fields, followed by four short strings with a length byte each.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import NamedTuple
 

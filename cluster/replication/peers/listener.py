@@ -10,8 +10,6 @@ A *copy* is a second process with a peer's id, and is refused (see `copies.py`).
 apart by their incarnation. Each process numbers its connections with a *generation*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Parses the addresses of other nodes, and re-exports the client's DNS resolver."""
 
-from __future__ import annotations
-
 from taskq.client.network import names
 from taskq.client.network.names import Names, Place, Resolver, look_up
 

@@ -11,8 +11,6 @@ Nodes also share the IP addresses at which they see each other, in case DNS is o
 `whereabouts.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter

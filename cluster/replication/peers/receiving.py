@@ -5,8 +5,6 @@ admitted peer's messages are delivered in order. Any protocol error closes the c
 `close`, no message is delivered, even if it was already read (rule A4 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import TYPE_CHECKING, cast

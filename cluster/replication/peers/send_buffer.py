@@ -4,8 +4,6 @@ Frames first wait here, so that many of them share one write. They then wait in 
 buffer until the socket accepts them. The size limit applies to both buffers together.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.replication.peers.timings import Timings

@@ -6,8 +6,6 @@ anything on it. Any protocol error closes the connection.
 All messages from one iteration of the event loop are sent in a single write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -4,8 +4,6 @@ An unauthenticated client or a wrong configuration can fail a hundred times a se
 must stay readable. A peer that is merely unreachable or disconnected is logged by `absences.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

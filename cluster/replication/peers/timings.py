@@ -1,7 +1,5 @@
 """Defines the timeouts and limits of connections between nodes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from taskq.limits import MIB

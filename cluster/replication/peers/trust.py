@@ -8,8 +8,6 @@ other node is, and which connection is the newest. It then uses a publicly known
 certificates or the loopback address keep other programs out.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 from dataclasses import dataclass, field

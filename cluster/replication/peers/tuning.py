@@ -1,7 +1,5 @@
 """Sets the socket options for connections between nodes."""
 
-from __future__ import annotations
-
 import socket
 
 # These settings detect a dead machine after 11 seconds: 5 idle seconds, then 3 probes 2 seconds

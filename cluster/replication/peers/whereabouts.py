@@ -12,8 +12,6 @@ Guesses from the first source are saved in a file, so that they are available af
 See rule A13 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

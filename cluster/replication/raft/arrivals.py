@@ -7,8 +7,6 @@ So each received part of the message counts as a sign of life, which prevents a 
 `chaos/models/arrivals.py` models this rule.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 # Partly received messages keep a peer alive for at most this many election timeouts. A complete

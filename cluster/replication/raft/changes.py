@@ -17,8 +17,6 @@ and are lost if the leader changes. So the client repeats its request until the 
 See rule A10 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial

@@ -20,8 +20,6 @@ therefore depends on how they differ from wall time (see `chaos/models/wall_time
 As an exception, a new leader immediately catches up with clocks that are up to `RESTART_MS` ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf

@@ -7,8 +7,6 @@ No decoding is needed, because every command is a call of method 0 (`Raft.apply`
 bytes as its only argument.
 """
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 

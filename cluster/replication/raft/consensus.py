@@ -11,8 +11,6 @@ message, and then `turn`, `send`, `release` and `applied`.
 The vote of an uncertain node counts only in unanimous elections. See `raft.py`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -11,8 +11,6 @@ chance in about one of four billion cases.
 See rule A14 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 # Digests are compared at indices that are multiples of this.

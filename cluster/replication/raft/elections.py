@@ -17,8 +17,6 @@ See sections 5.2 and 5.4 of the Raft paper, and 9.6 of the Raft dissertation.
 See rule A5 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@ These are the other members, and two kinds of nodes without a vote:
 See rule A10 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from cluster.replication.raft.progress import Progress

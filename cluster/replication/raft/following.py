@@ -10,8 +10,6 @@ the flag may be cleared.
 See rule A3 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

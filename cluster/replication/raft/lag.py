@@ -5,8 +5,6 @@ therefore the age of the oldest committed entry that this node has not applied. 
 that are already stored. See rule A14 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 # A member with a longer lag is behind. Shorter lags are normal in a burst or on a slow disk.

@@ -15,8 +15,6 @@ A peer's `match` is the last index that it has acknowledged. `raft.noop_index` i
 empty entry with which this leader's term began.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from math import inf

@@ -1,7 +1,5 @@
 """Computes the value that a majority of the members has reached, such as a log index or a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

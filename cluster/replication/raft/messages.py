@@ -12,8 +12,6 @@ Every message starts with the same two fields:
   old flag, which identifies its disk (rule A10).
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, get_type_hints
 
 import msgpack

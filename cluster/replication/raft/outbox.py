@@ -6,8 +6,6 @@ changes in numbered batches. Each message waits for one batch number, which is c
 See rule A2 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.replication.log.journal import LogJournal

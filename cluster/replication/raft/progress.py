@@ -12,8 +12,6 @@ A peer is in one of three stages:
 See rule A3 in `cluster/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 

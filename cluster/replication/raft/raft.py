@@ -17,8 +17,6 @@ its log has the *uncertain* flag. Each time a flag is set, it gets a random numb
 clears the flag must name that number, so a late message cannot clear the flag of a later data loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from time import monotonic

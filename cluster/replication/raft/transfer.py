@@ -11,8 +11,6 @@ One timeout covers all steps. If this node still leads when the timeout expires,
 proposals to its log (rule A7 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

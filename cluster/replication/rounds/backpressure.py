@@ -3,8 +3,6 @@
 Applying entries changes the *state*. The changes stay in memory until `StateWriter` writes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.replication.raft.consensus import Consensus

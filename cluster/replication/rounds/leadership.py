@@ -4,8 +4,6 @@ Winning an election is not enough. A leader is *ready* for commands only after i
 first entry of its term (rule A6 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.replication.raft.clock import ClusterClock

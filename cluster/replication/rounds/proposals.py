@@ -6,8 +6,6 @@ sink. It first waits in a queue, then joins a log entry, and is answered when th
 The driver (`driver.py`) packs the queue during its rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

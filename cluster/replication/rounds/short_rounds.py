@@ -5,8 +5,6 @@ safe while the cluster is *steady*: it has a leader, and its members exchange on
 heartbeats and replies. `driver.py` has the details.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.replication.raft.consensus import Consensus

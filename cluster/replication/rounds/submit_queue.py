@@ -15,8 +15,6 @@ The commands of a connection keep their order. Submits on a worker's own connect
 wait, because its outcomes would have to wait behind them. They use neither window nor credit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

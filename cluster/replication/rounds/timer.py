@@ -1,7 +1,5 @@
 """Provides the timer that makes the driver run a round of its work when no event arrives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

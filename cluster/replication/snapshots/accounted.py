@@ -7,8 +7,6 @@ The two classes wrap the storage objects that `faces.py` describes. They run in 
 accesses the disk.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.replication.snapshots.faces import IncomingState, StateExport

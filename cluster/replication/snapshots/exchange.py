@@ -3,8 +3,6 @@
 Every node has both, because it sends snapshots as a leader and receives them as a follower.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from cluster.replication.snapshots.messages import Installed, Stop, Taken, decode

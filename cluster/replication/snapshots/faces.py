@@ -3,8 +3,6 @@
 All methods may block. They are called in an executor, one at a time for each object.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

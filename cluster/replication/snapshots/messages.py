@@ -4,8 +4,6 @@ A message is a msgpack array with the number of its kind, followed by its fields
 the type and the range of every field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum

@@ -9,8 +9,6 @@ during the installation, it is *deferred*: its chunks are ignored, and it is ref
 `NOT_NEEDED` once the installation has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import deque
@@ -18,7 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from enum import Enum, auto
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -40,8 +38,6 @@ from cluster.replication.snapshots.window import Window
 from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
-
-_Result = TypeVar("_Result")
 
 
 class SnapshotReceiver:
@@ -324,21 +320,21 @@ class SnapshotReceiver:
         elif current.is_written:
             self._refuse(current, Why.MALFORMED)  # the checksum is wrong
 
-    def _run(
+    def _run[Result](
         self,
-        work: Callable[[], _Result],
-        done: Callable[[_Result], None],
+        work: Callable[[], Result],
+        done: Callable[[Result], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         """Runs `work` in the executor, and passes the outcome to `done` or `failed`."""
         self._call = self._loop.run_in_executor(self._executor, work)
         self._call.add_done_callback(partial(self._on_call_done, done, failed))
 
-    def _on_call_done(
+    def _on_call_done[Result](
         self,
-        done: Callable[[_Result], None],
+        done: Callable[[Result], None],
         failed: Callable[[BaseException], None],
-        call: asyncio.Future[_Result],
+        call: asyncio.Future[Result],
     ) -> None:
         self._call = None
         if call.cancelled():

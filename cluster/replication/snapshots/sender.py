@@ -9,8 +9,6 @@ The state is read in an executor, and each transfer uses at most a third of a pr
 The event loop sends one chunk at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 import zlib
@@ -19,7 +17,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -55,8 +53,6 @@ _FIRST_PAUSE_SECS, _LONGEST_PAUSE_SECS = PAUSE_SECS
 REST = 2.0
 # The reasons for which a transfer is not retried.
 FINAL = frozenset({Why.NOT_NEEDED, Why.OTHER_FORMAT})
-
-_Result = TypeVar("_Result")
 
 
 @dataclass
@@ -314,16 +310,16 @@ class SnapshotSender:
 
     # --- the executor -----------------------------------------------------------------------------
 
-    def _call(
-        self, work: Callable[[], _Result], on_result: Callable[[_Result], None] | None = None
+    def _call[Result](
+        self, work: Callable[[], Result], on_result: Callable[[Result], None] | None = None
     ) -> None:
         """Queues `work` in the executor, and passes its result to `on_result` on the event loop."""
         call = self._loop.run_in_executor(self._executor, work)
         self._calls.add(call)
         call.add_done_callback(partial(self._on_call_done, on_result))
 
-    def _on_call_done(
-        self, on_result: Callable[[_Result], None] | None, call: asyncio.Future[_Result]
+    def _on_call_done[Result](
+        self, on_result: Callable[[Result], None] | None, call: asyncio.Future[Result]
     ) -> None:
         self._calls.discard(call)
         if call.cancelled():

@@ -5,8 +5,6 @@ the follower keeps the chunks in memory until it has written them. Both sides en
 limit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from taskq.limits import KIB, MIB

@@ -7,8 +7,6 @@ exactly the entries up to some index, and the synced log contains the entry at t
 The replication driver calls the applier on the event loop. Writes run in a separate thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from zlib import crc32

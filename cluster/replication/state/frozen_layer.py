@@ -1,7 +1,5 @@
 """Holds the buffered state changes that `Overlay` hands over to be written in one batch."""
 
-from __future__ import annotations
-
 from collections import ChainMap
 from itertools import chain
 from typing import Any

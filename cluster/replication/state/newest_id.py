@@ -10,8 +10,6 @@ kind. This also saves most lookups of random ids among the shared records, becau
 usually sorts after all time-based prefixes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -15,8 +15,6 @@ Writes also feed a *digest*, a checksum with which nodes compare their states. T
 `Applier` owns the overlay, and the state machine uses it through the `View` interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 from zlib import crc32

@@ -4,8 +4,6 @@ An entry is limited in bytes, and also in *weight*, which estimates the work of 
 task weighs about 1.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cluster.sinks import Sink

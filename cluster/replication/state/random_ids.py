@@ -10,8 +10,6 @@ when it is first needed. Deleting an id cannot clear its bit, so a segment is bu
 ids have been added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 from zlib import crc32

@@ -5,8 +5,6 @@ drop old entries that the state now includes. The replication driver calls `begi
 iteration of its loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor

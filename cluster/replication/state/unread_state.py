@@ -4,8 +4,6 @@ A node with a damaged state applies no entries, but other members may still need
 stand-in lets the node run, so that it can serve that log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NoReturn
 

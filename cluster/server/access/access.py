@@ -5,8 +5,6 @@ it may use. If authentication is off, every client is an admin. Keys are compare
 constant time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256

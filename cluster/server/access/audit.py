@@ -5,8 +5,6 @@ That also applies to requests that are forwarded to the leader. A line never con
 The logger "audit" is always enabled (see `cluster/logging.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -9,8 +9,6 @@ configuration, so any node can open a cursor. A client cannot derive the encrypt
 knowing all API keys.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Iterable
 from hashlib import sha256

@@ -12,8 +12,6 @@ client with a limited key sends a worker id, the node translates the id into one
 the scope (`Scope.known_as`). The client therefore cannot impersonate a worker outside its scope.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from functools import partial

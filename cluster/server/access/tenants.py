@@ -16,8 +16,6 @@ queues than its submitter. So the submitter's pattern is stored in a header of t
 children's queues must match that pattern.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import lru_cache

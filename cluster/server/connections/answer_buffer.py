@@ -1,7 +1,5 @@
 """Collects the frames for one client, so that they share a single write to its socket."""
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.server.requests.counters import Counters

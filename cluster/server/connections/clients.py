@@ -5,8 +5,6 @@ Unauthenticated connections have a separate limit. A client can mark a connectio
 allows the node to close it in favour of another client.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from cluster.server.connections.session import ClientSession

@@ -4,8 +4,6 @@ The reply describes the cluster, and is sent again whenever the leader changes. 
 refuses clients that do not speak the taskq protocol.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

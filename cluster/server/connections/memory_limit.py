@@ -7,8 +7,6 @@ The requests of producers may take only half of that memory. Otherwise a burst o
 would leave none for the answers that hand those tasks to workers, while their leases ran out.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from cluster.server.requests.account import Total

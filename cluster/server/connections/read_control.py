@@ -3,8 +3,6 @@
 The two belong together, because a client is not idle while the node refuses to read from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.server.requests.quota import PROGRESS_SIZE

@@ -13,8 +13,6 @@ One session serves many clients, so it is limited in bytes and not in number of 
   block other requests.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar

@@ -12,8 +12,6 @@ the requests that have arrived in a backlog, and stops reading. `Uploads` limits
 frames the node receives at once, so a session may also have to wait for its turn to read one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Mapping, MutableSet

@@ -8,8 +8,6 @@ A session serves one connection. A *flush* writes its buffered answers. The shar
 - `Sweep`, which enforces their timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

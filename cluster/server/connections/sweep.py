@@ -3,8 +3,6 @@
 This *sweep* enforces all connection timeouts, so no request needs its own timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Iterable

@@ -4,8 +4,6 @@
 gracefully. `cluster/node.py` creates one for each node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

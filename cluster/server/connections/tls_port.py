@@ -10,8 +10,6 @@ apply without a restart.
 Until its first byte arrives, a connection costs only a socket and a timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Handles `Withdraw`, with which a client cancels a request that waits for a task or a result."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from cluster.server.requests.requester import Tag

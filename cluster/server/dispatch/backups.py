@@ -7,8 +7,6 @@ A backup belongs to the connection that began it. It is closed if that connectio
 client reads nothing for 30 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from functools import partial

@@ -4,8 +4,6 @@
 `with_node_facts` adds facts such as the current leader to the state machine's answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

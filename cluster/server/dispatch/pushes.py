@@ -4,8 +4,6 @@ A worker also learns of a cancellation from the answer to its next heartbeat. So
 missing here, its cancellations are only delayed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.server.requests.requester import Requester

@@ -14,8 +14,6 @@ frame of type `SCOPE` limits the requests after it to the queues that match a pa
 pattern means all queues, which is also the default at the start of each message.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -11,8 +11,6 @@ In the other direction, this node *confirms* how many bytes of answers it has pa
 leader holds back large answers while too many bytes are unconfirmed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -14,8 +14,6 @@ If the connection is lost or the leader changes, sent requests have an unknown o
 A request counts against the limits of its *session* (its connection) until it is answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import deque

@@ -1,7 +1,5 @@
 """Reports submits that were refused because of a cap, in the log and as a metric."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A ready task may be held back by a paused queue, a block, a named limit, or the 
 The state machine groups such tasks into bands and kinds (`taskq/machine/flow/lines/`).
 """
 
-from __future__ import annotations
-
 from taskq.machine.flow.lines.line import Kind
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.live.state import State

@@ -5,8 +5,6 @@ stall. `Readiness` and `StallDetector` evaluate the samples. Neither reads a clo
 passed in with its time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -6,8 +6,6 @@ HEAD request, and standard headers are ignored. Connections are limited in numbe
 Pages are produced by coroutines on the node's event loop, so a long page can yield to other work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -4,8 +4,6 @@ All values are read during the scrape, so metrics do not slow down requests. The
 and queues are in `state_metrics.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime

@@ -8,8 +8,6 @@ individual series, because there may be 100,000 of them. Among task names and ra
 limits, only the busiest have individual series.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from heapq import nlargest

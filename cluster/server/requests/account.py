@@ -4,8 +4,6 @@ A session serves either a client or another node that forwards requests. Each se
 `Account`, and all accounts of a node share one `Total`. Sizes are in bytes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any

@@ -14,8 +14,6 @@ task of a command is not counted, so a small command on a single task has weight
 is the weight of a full log entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts a node's connections and requests. The metrics page reads these counters."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 # Upper bounds in seconds of the buckets of request latency.

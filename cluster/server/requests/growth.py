@@ -8,8 +8,6 @@ An *outcome* is a worker's report of how a task ended. Its *lease token* shows t
 holds the task.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskq.commands import RedriveDead, SubmitTask, SubmitTasks, TaskResult, TaskResults

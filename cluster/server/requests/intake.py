@@ -9,8 +9,6 @@ continue with its backlog in the next round. `session.apply_reading_state()` pau
 reading from the connection, as needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.server.access.scope import permission_refusal

@@ -9,8 +9,6 @@ The result of a proposed command arrives later at a *sink*, through the call `si
 result)`. The *tag* tells the sink which request the result is for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

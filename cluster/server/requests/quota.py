@@ -3,8 +3,6 @@
 `quota_of` reads some limits from the configuration. The rest are derived or constant.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -4,8 +4,6 @@
 takes a `sink` and a `tag` *delivers* its result by calling `sink.deliver(tag, result)`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

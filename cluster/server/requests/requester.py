@@ -5,8 +5,6 @@ serves a client of this node. `RemoteSession` serves another node, which forward
 its own clients.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, MutableSet
 from typing import Any, ClassVar, NamedTuple, Protocol

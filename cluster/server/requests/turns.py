@@ -6,8 +6,6 @@ the sessions take turns. Costs are fixed estimates rather than measured times, s
 answers as many reads per round as an idle one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -10,8 +10,6 @@ Each round (iteration) of the event loop reads and decodes only a few MiB of lar
 heartbeats stay on time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple, Protocol
 

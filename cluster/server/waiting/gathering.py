@@ -10,8 +10,6 @@ one was answered. A pause, any other submit, or a query that waits for a result 
 task is not delayed if it is submitted alone, or if a client awaits its result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

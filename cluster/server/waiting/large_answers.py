@@ -5,8 +5,6 @@ once would fill the leader's memory. It would also block the event loop for so l
 nodes would elect a new leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ again, the queues are served in round-robin order. Serving all queues at once wo
 entry for each, and the same queue would always come first and take the capacity.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Container, Mapping
 

@@ -15,8 +15,6 @@ Claims that do not wait pass through this module, too, because every claim must 
 its answer.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 If its wait expires first, a query is answered from the current state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

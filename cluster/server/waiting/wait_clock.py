@@ -5,8 +5,6 @@ the heap are answered. A large request is removed as soon as it is answered. Oth
 would keep it in memory, although the node's memory limits no longer count it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush

@@ -4,8 +4,6 @@ A waiting request is *parked* in memory. It ends when its task or result is avai
 wait expires. It also ends when this node loses leadership or shuts down.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.server.requests.replica import ReplicaPort

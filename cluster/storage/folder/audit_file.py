@@ -3,8 +3,6 @@
 Each change appends one line of JSON to the file `audit.log` in the folder.
 """
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

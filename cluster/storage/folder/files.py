@@ -4,8 +4,6 @@ A new or renamed file is durable only once its folder has been synced. The funct
 rename files here include that sync.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from datetime import UTC, datetime

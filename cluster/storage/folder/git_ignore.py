@@ -4,8 +4,6 @@ By default, the data folder is inside the working folder, which is often a Git r
 `.gitignore`, `git add .` would commit the tasks, and `git clean` would delete them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from fnmatch import fnmatchcase

@@ -9,8 +9,6 @@ the marker is `data.gone`. If a folder remains at that path, such as an empty mo
 marker is `data/gone` instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 from datetime import UTC, datetime
 from pathlib import Path

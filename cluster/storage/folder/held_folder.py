@@ -8,8 +8,6 @@ The check normally costs one `stat`. The folder is listed only when its modifica
 a file was added or deleted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

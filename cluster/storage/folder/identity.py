@@ -5,8 +5,6 @@ that has data but no identity file is refused. Treating it as new would make the
 Raft votes and log entries.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 import zlib

@@ -4,8 +4,6 @@ The lock is an `flock` on a file that contains the holder's process id. The kern
 when the process ends.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

@@ -3,8 +3,6 @@
 The mount table is read from `/proc/self/mountinfo`, which proc(5) describes.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Each step of the start updates the progress from its own thread. The health probes report it.
 """
 
-from __future__ import annotations
-
 
 class Recovery:
     """The current step of the start, and how many log entries that step has processed."""

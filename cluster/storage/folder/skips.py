@@ -5,8 +5,6 @@ the crash (rule A14 in `cluster/DESIGN.md`). An entry is identified by both its 
 checksum, so that the wrong entry is never skipped. `offline/skipping.py` adds entries to the file.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

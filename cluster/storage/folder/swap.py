@@ -25,8 +25,6 @@ The next start also deletes two other temporary folders:
     X.checking     is a copy of X that is being checked for damage.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -5,8 +5,6 @@ calls are durable. If the command is killed, the marker file remains. `refuse_un
 the node from starting, and tells the operator what to do.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.storage.errors import Unfinished

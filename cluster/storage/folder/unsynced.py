@@ -8,8 +8,6 @@ leader that it may have lost entries (rule A8 in `cluster/DESIGN.md`). Otherwise
 rely on the earlier acknowledgements, and never resend those entries.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.storage.errors import StorageFailed

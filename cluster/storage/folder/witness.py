@@ -11,8 +11,6 @@ The file has two checksummed slots on separate disk pages. Writes alternate betw
 interrupted write damages only one slot.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import zlib

@@ -9,8 +9,6 @@ write buffers) have been filled after a batch, the batch has moved to a checksum
 record is then no longer needed, and is deleted.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 

@@ -9,8 +9,6 @@ LevelDB cannot interrupt a compaction, or close a database during one. A pass is
 generator of short steps, and the caller can pause or stop between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import NamedTuple

@@ -9,8 +9,6 @@
 files, and a "merge" is LevelDB's background compaction of tables.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -6,8 +6,6 @@ and remove files. Each record is a list of tagged fields, as defined in LevelDB'
 `db/version_edit.cc`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

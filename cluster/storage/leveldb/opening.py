@@ -9,8 +9,6 @@ manifest. That is not damage, because the record was never acknowledged. Torn en
 the copy. Later they are cut off the original, and their bytes are saved in `set-aside/`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

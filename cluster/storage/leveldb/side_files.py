@@ -5,8 +5,6 @@ moves them, too. The log has entry files (`log/entry_files.py`), and the state h
 (`state/volumes/`).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ a size. Every block is followed by a trailer with a compression byte and a check
 LevelDB's `doc/table_format.md` defines the format. taskq never compresses blocks.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

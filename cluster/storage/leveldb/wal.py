@@ -12,8 +12,6 @@ The format is defined in LevelDB's `doc/log_format.md`:
   and a count of changes (4 bytes). Their sum is the sequence number of the next batch.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

@@ -10,8 +10,6 @@ bytes, but never a record that points to missing bytes.
 `LogStore` prepares each LevelDB batch as a `Plan`, to which this module adds its records.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

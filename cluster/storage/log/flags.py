@@ -8,8 +8,6 @@ A node that joins a cluster also starts with a flag, and keeps that flag's id pe
 distinguishes the node's disk from earlier disks with the same node name (rule A10).
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Mapping
 

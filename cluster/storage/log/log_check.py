@@ -7,8 +7,6 @@ The checks read a copy of the whole log before the original is opened. That is a
 a node regularly drops the entries that it has applied and saved.
 """
 
-from __future__ import annotations
-
 import struct
 
 from cluster.storage.errors import DataDamaged

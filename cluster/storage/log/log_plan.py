@@ -7,8 +7,6 @@ Old entries are removed in two stages. They are first "dropped" by raising `Head
 batches then delete their records a few at a time, and raise `Head.lowest`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.storage.log.log_records import Entry, Head, LogBatch, encode_entry, entry_key

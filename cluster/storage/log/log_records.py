@@ -11,8 +11,6 @@ the log's metadata. Only the newest head is current. Older heads serve as proof 
 were not lost. `entry_files.py` defines the records for large entries.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from dataclasses import dataclass, field

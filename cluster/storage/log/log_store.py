@@ -8,8 +8,6 @@ witness, records the number of the last synced batch. Its content is called an `
 Comparing the log with the witness reveals whether the log has lost its end.
 """
 
-from __future__ import annotations
-
 import enum
 import secrets
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ The examination works on temporary copies, and leaves the data unchanged. `taskq
 `Examination.lines` and asks for confirmation before it repairs.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 from pathlib import Path

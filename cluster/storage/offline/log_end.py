@@ -6,8 +6,6 @@ disagree with it. The log is then replaced, and the new entries follow the state
 starting node replaces its log in the same cases (rule A12 in `cluster/DESIGN.md`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The state is the database that results from applying the log. Both are read from
 so the data stays unchanged. Damage to either is reported in the result instead of being raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -7,8 +7,6 @@ Until `finish`, the folder contains a marker file that keeps nodes from opening 
 `folder/unfinished.py`). So a node never starts with a partial folder, even after a crash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ A replacement database is built from the readable data, next to the original. On
 is complete and synced, the original is moved to `set-aside/`.
 """
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -8,8 +8,6 @@ Salvaged log entries are therefore checked again, and a salvaged state is always
 of data.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ and the cluster would detect that difference by comparing checksums.
 The request is recorded in the folder's audit file. The node also logs when it skips the entry.
 """
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import dataclass
 from pathlib import Path

@@ -8,8 +8,6 @@ A crash leaves either the complete new state or none. The *head*, a record with 
 index, is written last, and a database without it is never used.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.storage.errors import StorageFailed

@@ -1,7 +1,5 @@
 """Sorts the changes of one write into the lists that LevelDB, the gaps and the volumes need."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.storage.state.state_records import DATA

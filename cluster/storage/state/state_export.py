@@ -4,8 +4,6 @@ A single LevelDB iterator reads both the metadata and the data, so the two alway
 runs in a worker thread. Meanwhile, other threads may write to the state, or even close it.
 """
 
-from __future__ import annotations
-
 import threading
 
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed

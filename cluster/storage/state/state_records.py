@@ -18,8 +18,6 @@ A *head* describes the state after its batch. It consists of these big-endian nu
 Snapshots and backups use a different encoding (see `taskq/primitives/pairs.py`).
 """
 
-from __future__ import annotations
-
 import struct
 
 from cluster.storage.leveldb.batches import FORMAT

@@ -15,8 +15,6 @@ One thread writes, another may run the maintenance, and any thread may read. Rea
 `DataDamaged` if data is corrupt, and `StorageFailed` on other disk errors.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

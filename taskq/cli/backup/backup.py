@@ -1,7 +1,5 @@
 """Defines the `taskq backup` group and its read-only commands, `list` and `verify`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -4,8 +4,6 @@ A store is the folder or S3 prefix that receives the backup. A backup's head is 
 which records where and when the backup was taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import sys

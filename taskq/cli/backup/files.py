@@ -4,8 +4,6 @@ A store is a local folder or a prefix in an S3 bucket. A backup's head is its fi
 records where and when the backup was taken.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

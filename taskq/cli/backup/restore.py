@@ -4,8 +4,6 @@ Both create the data folder of a new cluster's first node from a backup. `restor
 `bootstrap` is for start-up scripts, and does nothing if a cluster already exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

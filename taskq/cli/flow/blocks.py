@@ -4,8 +4,6 @@ A block prevents tasks from starting. It selects them by task name, by lane, or 
 groups the tasks of one tenant in a queue.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, time, timedelta
 

@@ -4,8 +4,6 @@ A lane groups the tasks of one tenant in a queue. Lanes share the workers' time 
 their weights.
 """
 
-from __future__ import annotations
-
 import click
 
 from taskq.cli.command import CommandGroup, pass_client

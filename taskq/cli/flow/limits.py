@@ -4,8 +4,6 @@ A limit is a named maximum start rate or concurrency that applies across all wor
 is closed, no task that uses it can start.
 """
 
-from __future__ import annotations
-
 import click
 
 from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, pass_client, warn

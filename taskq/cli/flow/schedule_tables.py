@@ -1,7 +1,5 @@
 """Formats the output of `taskq schedules`. Dates are shown in the schedule's time zone."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A schedule makes the cluster submit a task repeatedly. A due time is a time at w
 submits its task. A backfill submits tasks for due times in the past.
 """
 
-from __future__ import annotations
-
 import contextlib
 import warnings
 from collections.abc import Sequence

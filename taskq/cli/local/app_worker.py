@@ -11,8 +11,6 @@ SIGHUP or `taskq reload` requests a reload. The latter is told the outcome, so i
 fails if it is not ready in time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import os

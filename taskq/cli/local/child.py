@@ -3,8 +3,6 @@
 `process.py` calls them in a new interpreter.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import shutil

@@ -5,8 +5,6 @@ It kills the leader half-way, and then compares the sum of the results with a di
 processes stop when the command ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

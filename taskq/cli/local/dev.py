@@ -1,7 +1,5 @@
 """Implements `taskq dev`, which runs a broker, the web UI and an auto-reloading worker."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Collection

@@ -4,8 +4,6 @@
 library has no binding for inotify, so this module uses ctypes to avoid a compiled dependency.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

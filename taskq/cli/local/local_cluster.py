@@ -8,8 +8,6 @@ The cluster's folder contains:
     node1.log, node2.log, ...   each node's log
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Runs the broker of `taskq dev` in memory, on a system where no node can run."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

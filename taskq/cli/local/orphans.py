@@ -4,8 +4,6 @@ Process 1 inherits every process whose parent has died. When such an orphan exit
 zombie until process 1 reaps it, which means to collect its exit status.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -7,8 +7,6 @@ The chosen values are passed on the node's command line, which overrides the env
 why this module reads the environment variables itself, and warns about any that have no effect.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

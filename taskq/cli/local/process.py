@@ -4,8 +4,6 @@ Each child runs in its own session, so that Ctrl-C in the terminal reaches only 
 parent then stops its children in order. If the parent is killed, the children exit by themselves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import json

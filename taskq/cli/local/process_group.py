@@ -7,8 +7,6 @@ script, so the file may import only the standard library.
 Windows has no process groups. This module can be imported there, but not used.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

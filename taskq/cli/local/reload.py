@@ -1,7 +1,5 @@
 """Implements `taskq reload`, which deploys new code under `taskq up` and reports the outcome."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -9,8 +9,6 @@ Each message is a line of JSON. The two commands may be of different versions of
 are only ever added. The socket's file permissions decide who may reload.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -3,8 +3,6 @@
 The worker is a child process. The parent never imports the app, so it survives errors in the app.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os

@@ -16,8 +16,6 @@ Some conflicts can be proven, such as a lock request that the system has refused
 guessed from circumstances. A reload by SIGHUP acts on both kinds, and `taskq reload` only on proof.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection

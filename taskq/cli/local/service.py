@@ -7,8 +7,6 @@ same when the node restarts.
 A setting is identified by its dotted path, such as "broker.port".
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

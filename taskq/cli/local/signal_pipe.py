@@ -5,8 +5,6 @@ their queues. So the parent writes a signal's number as one byte, and the worker
 itself. The pipe closes when the parent dies, which also stops the worker.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Starts the programs that `taskq up` runs for an app: its worker, and optionally a web server."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

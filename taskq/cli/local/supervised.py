@@ -1,7 +1,5 @@
 """Restarts a child process when it exits, with a growing delay if it keeps failing."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ If an app is given, the command also runs a worker for it, and optionally a web 
 these is a child process. The exit stack `cleanup` stops the children when the command ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

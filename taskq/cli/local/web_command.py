@@ -1,7 +1,5 @@
 """Defines the option `--web`, and determines the web server's arguments, environment and ports."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the web server of `--web` beside the broker and the worker, and restarts it if it dies."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -4,8 +4,6 @@ A node normally logs several lines as it starts, in a format that is meant for l
 terminal, they would push the broker's addresses out of view.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

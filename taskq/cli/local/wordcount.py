@@ -3,8 +3,6 @@
 The demo runs `count_file` as a task for each file, and checks the sum against `count_directly`.
 """
 
-from __future__ import annotations
-
 import sysconfig
 from collections.abc import Iterable
 from pathlib import Path

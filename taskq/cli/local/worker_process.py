@@ -5,8 +5,6 @@ finish. A *retired* worker claims no new tasks, and waits until all its running 
 SIGTERM terminates a worker, and SIGHUP retires it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

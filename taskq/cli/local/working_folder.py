@@ -5,8 +5,6 @@ release. `taskq up` keeps running across deploys. It must therefore follow that 
 it starts a child process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

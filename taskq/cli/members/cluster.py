@@ -4,8 +4,6 @@
 The group's other commands are defined in the neighbouring modules.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -4,8 +4,6 @@ A membership change can take minutes, and the leader may change in that time. Ea
 repeats its request and prints the progress until the change is complete.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

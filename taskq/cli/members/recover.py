@@ -5,8 +5,6 @@ which surviving node has the most recent log. `recover` makes that node the only
 cluster. Both commands work on the data folders of stopped nodes.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ therefore be repeated, and two runs with the same count may overlap.
 A learner is a node that is being added and cannot vote yet.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

@@ -14,8 +14,6 @@ A caller that has queried all nodes can pass two lists of node ids to several fu
 If a list is None, it is derived from the reporting node's view of the members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

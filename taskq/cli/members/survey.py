@@ -11,8 +11,6 @@ Two sets of roles are used below. `COUNTED` contains the roles that count toward
 An answer has one `MemberView` per member, whose `state` describes any problem in free text.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Implements `taskq broker`, which passes its arguments to the server program `tq-broker`."""
 
-from __future__ import annotations
-
 import click
 
 from taskq.cli.command import Command

@@ -4,8 +4,6 @@ The certificates of nodes and clients are kept in one folder, together with the 
 authority (CA) that signs them. The package `cluster.certificates` does the cryptography.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`taskq compile`: builds the C extension for this installation."""
 
-from __future__ import annotations
-
 import click
 
 from taskq.cli.command import Command, Failure, json_option

@@ -1,7 +1,5 @@
 """Implements `taskq config`, which validates a node's configuration and shows its values."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from pathlib import Path

@@ -4,17 +4,17 @@ Clients use the key itself. Nodes get an *entry* for their `auth.api_keys` setti
 the key's hash and its permissions.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import secrets
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import click
 
-from taskq.cli.command import CommandGroup, Failure, Function, json_option
+from taskq.cli.command import CommandGroup, Failure, json_option
 from taskq.cli.private_file import write_private
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.client.network.credential import FILE_SIZE_MAX, hash_of
@@ -48,7 +48,7 @@ def _check_queue_pattern(_context: click.Context, option: click.Parameter, value
     return value
 
 
-def _entry_options(function: Function) -> Function:
+def _entry_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the options for an entry: `role`, `queues` and `name`."""
     role = click.option(
         "--role",

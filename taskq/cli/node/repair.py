@@ -4,8 +4,6 @@ The command can also mark an entry of the replicated log to be skipped, if apply
 crashes every node.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -4,8 +4,6 @@ A map is a small key-value store that the cluster keeps alongside its tasks. Eac
 which increases whenever the key is written.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -16,7 +14,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, Failure, Function, confirm, pass_client
+from taskq.cli.command import DURATION, CommandGroup, Failure, confirm, pass_client
 from taskq.cli.terminal.output import note, print_answer, print_json, show, write_bytes
 from taskq.cli.terminal.quantity import count_text, counted, size_text
 from taskq.client import Client
@@ -64,7 +62,7 @@ def _parse_key(argument: str, is_json: bool) -> str:
     raise click.BadParameter(problem, param_hint="KEY")
 
 
-def value_options(function: Function) -> Function:
+def value_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds VALUE and `--file`; `_read_value` reads them."""
     file = click.option(
         "--file", type=click.File("rb"), help="File with the value; - is standard input."

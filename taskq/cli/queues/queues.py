@@ -4,8 +4,6 @@ A lane groups the tasks of one tenant in a queue. A cap limits the number of wai
 queue or a lane.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING

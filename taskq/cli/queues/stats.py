@@ -1,7 +1,5 @@
 """Implements `taskq stats` and `taskq names`, which show task counts overall and by task name."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """Parses JSON from the command line, for `--json-args` and for the value of `taskq signal`."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

@@ -4,16 +4,19 @@ The options are defined once, in the table `OPTIONS` of `taskq/client/submitting
 submit` and `taskq schedules put` get their flags from `task_flags`.
 """
 
-from __future__ import annotations
-
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from functools import reduce
+from operator import or_
+from types import NoneType, UnionType
+from typing import Any, get_args, get_origin
 
 import click
 
-from taskq.cli.command import DURATION, Function, on_command_line
+from taskq.cli.command import DURATION, on_command_line
+from taskq.client.calls.moment import Duration
+from taskq.client.identifier import TaskIdLike
 from taskq.client.submitting.keywords import Option
 from taskq.client.submitting.options import DEFAULT_RETRIES, OPTIONS, PRIORITIES, flag_of
 from taskq.limits import PRIORITY_MAX
@@ -74,32 +77,41 @@ def _retries(_: click.Context, _flag: click.Parameter, value: int) -> int:
     return value if on_command_line("max_retries") else DEFAULT_RETRIES
 
 
-# The arguments for `click.option`, by the option's type annotation.
-_BY_TYPE: dict[str, dict[str, Any]] = {
-    "str": {},
-    "str | int": {},
-    "str | float": {},
-    "bool": {},
-    "int": {"type": click.IntRange(0)},
-    "Duration": {"type": DURATION},
-    "datetime": _parsed_with(_parse_date, metavar="DATE"),
-    "TaskIdLike": {"type": click.UUID},
-    "Sequence[str]": {"multiple": True},
-    "Mapping[str, str]": _parsed_with(_parse_pairs, multiple=True),
+# The arguments for `click.option`, by the option's type.
+_BY_TYPE: dict[object, dict[str, Any]] = {
+    str: {},
+    str | int: {},
+    str | float: {},
+    bool: {},
+    int: {"type": click.IntRange(0)},
+    Duration: {"type": DURATION},
+    datetime: _parsed_with(_parse_date, metavar="DATE"),
+    TaskIdLike: {"type": click.UUID},
+    Sequence[str]: {"multiple": True},
+    Mapping[str, str]: _parsed_with(_parse_pairs, multiple=True),
 }
 
 
-def _flag(name: str, option: Option) -> Callable[[Function], Function]:
+def _without_none(annotation: Any) -> Any:
+    """Returns `X` for the annotation `X | None`, and any other annotation unchanged."""
+    if get_origin(annotation) is not UnionType:
+        return annotation
+    return reduce(or_, (kind for kind in get_args(annotation) if kind is not NoneType))
+
+
+def _flag[Function: Callable[..., Any]](
+    name: str, option: Option
+) -> Callable[[Function], Function]:
     """Returns the `click.option` decorator for one task option."""
-    type_name = option.annotation.removesuffix(" | None")
-    if type_name not in _BY_TYPE:
+    kind = _without_none(option.annotation)
+    if kind not in _BY_TYPE:
         raise TypeError(f"taskq/cli/submit/option_flags.py: add the type of {name} to _BY_TYPE")
-    settings = _parsed_with(_parse_priority) if name == "priority" else dict(_BY_TYPE[type_name])
+    settings = _parsed_with(_parse_priority) if name == "priority" else dict(_BY_TYPE[kind])
     # The cluster restricts the values of some options. `wire` is the option's name in the protocol.
     rule = RULES.get(option.wire)
     if rule and rule.choices:
         settings["type"] = click.Choice(rule.choices, case_sensitive=False)
-    elif rule and type_name == "int":
+    elif rule and kind is int:
         settings["type"] = click.IntRange(min=rule.kind.low)
     if name == "max_retries":
         settings["callback"] = _retries
@@ -109,7 +121,7 @@ def _flag(name: str, option: Option) -> Callable[[Function], Function]:
     if option.default is not None:
         settings |= {"default": option.default, "show_default": True}
     flag = flag_of(name)
-    if type_name == "bool":
+    if kind is bool:
         flag += "/--no-" + flag.removeprefix("--")
     aliases = [flag_of(alias) for alias, other in OPTIONS.items() if other.alias_of == name]
     help_text = option.meaning
@@ -118,7 +130,7 @@ def _flag(name: str, option: Option) -> Callable[[Function], Function]:
     return click.option(flag, *aliases, name, help=help_text, **settings)
 
 
-def task_flags(*excluded: str) -> Callable[[Function], Function]:
+def task_flags[Function: Callable[..., Any]](*excluded: str) -> Callable[[Function], Function]:
     """Returns a decorator that adds a flag for every task option that is not in `excluded`.
 
     The command receives the values as keyword arguments.

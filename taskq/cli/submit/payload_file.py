@@ -1,7 +1,5 @@
 """Checks a file that is sent as a JSON payload."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import BinaryIO
 

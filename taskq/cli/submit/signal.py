@@ -7,8 +7,6 @@ A signal also has a deduplication key (`--key`), which is unrelated to the recei
 signal that is sent again with the same name and `--key` is delivered only once.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -5,8 +5,6 @@ in the app's code. With `--function`, it also gets the options that a worker has
 cluster.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import partial

@@ -4,8 +4,6 @@ Each command acts on a list of task ids, or on all tasks that match a filter. Th
 options and prints the outcome, and `verbs.py` sends the requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from typing import Any
@@ -14,7 +12,7 @@ from uuid import UUID
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import Command, Function, pass_client
+from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks import deferred, undos, verbs
 from taskq.cli.tasks.filters import filter_flags
 from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_ids
@@ -54,7 +52,7 @@ def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
     return make
 
 
-def from_options(function: Function) -> Function:
+def from_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the options of a redrive from a step to a command. `rewind_of` reads them."""
     step = click.option(
         "--from",

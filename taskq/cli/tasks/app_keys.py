@@ -5,8 +5,7 @@ ciphertext is bound to a context, which consists of its purpose (such as `sealed
 identifiers such as the task id. Decryption requires the same context.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -14,7 +13,6 @@ from uuid import UUID
 
 import click
 
-from taskq.cli.command import Function
 from taskq.client import Client
 from taskq.client.core import finish
 from taskq.client.display.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
@@ -164,7 +162,7 @@ class AppKeys:
         raise DecryptionError("The answer cannot be decrypted.")
 
 
-def app_option(function: Function) -> Function:
+def app_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds `--app` as the argument `app_name`."""
     help_text = "Decrypt with the keys of this app, and use its URL."
     return click.option("--app", "app_name", metavar="MODULE:APP", help=help_text)(function)

@@ -1,7 +1,5 @@
 """Reports the progress of commands that search or count tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskq.cli.terminal.output import note

@@ -1,7 +1,5 @@
 """Implements `taskq dead list`, `show`, `redrive` and `delete`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ These functions run after the cancellation was accepted. They ignore failed requ
 command still succeeds.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ plaintext. `usage` counts these ids, so that an operator can tell when an old ke
 needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

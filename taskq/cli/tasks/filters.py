@@ -1,7 +1,5 @@
 """Defines the filter flags, such as `--queue`, for commands that list, count or modify tasks."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

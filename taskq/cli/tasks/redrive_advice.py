@@ -4,8 +4,6 @@ The advice is read before the redrive, while the workflows are still dead. It is
 messages, so refused requests are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby, islice

@@ -5,8 +5,6 @@ A task's "values" are named pieces of state that it has published for clients to
 An app may encrypt its tasks' data. `AppKeys` decrypts that data with the keys of `--app`.
 """
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

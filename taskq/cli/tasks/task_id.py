@@ -1,7 +1,5 @@
 """Parses task ids on the command line, where a unique prefix may be used instead of a full id."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from uuid import UUID

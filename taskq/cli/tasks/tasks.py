@@ -4,17 +4,15 @@ In this module, a task's "details" are its tags, its arguments, its failure reas
 for. Details can be long, so their layout depends on the terminal's width.
 """
 
-from __future__ import annotations
-
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
 from typing import Any
 
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import Command, Function, pass_client
+from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.tasks.filters import as_flags, filter_flags
 from taskq.cli.tasks.task import task_document
@@ -54,7 +52,7 @@ _COLUMN_GAP = 2
 _Task = TaskStatus | FoundTask
 
 
-def _list_options(function: Function) -> Function:
+def _list_options[Function: Callable[..., Any]](function: Function) -> Function:
     limit = click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
     count = click.option("--count", is_flag=True, help="Print only the number of tasks that match.")
     no_args = click.option("--no-args", is_flag=True, help="Do not show the arguments of tasks.")

@@ -4,8 +4,6 @@ An `Entry` is a node of the displayed tree: either one step, or a group whose me
 "parts". A `Gap` stands for entries that are omitted to keep the output short.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Streams a task's output and progress, for `taskq status --watch` and `taskq submit --wait`."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

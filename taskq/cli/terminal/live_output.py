@@ -12,8 +12,6 @@ standard error every few seconds. Printed text cannot be erased, so a restart is
 notice.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable

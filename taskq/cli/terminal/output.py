@@ -8,8 +8,6 @@ Text may come from untrusted tasks. It is therefore passed through `visible`, wh
 characters before they reach the terminal.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -4,8 +4,6 @@ A terminal gets progress bars or a status line that is updated in place. A file 
 line every few seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Formats sizes, counts, dates and lists for display."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from functools import lru_cache

@@ -4,8 +4,6 @@ This module chooses the columns, and the Rich library divides the width among th
 is to wrap its text onto further lines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TypeGuard
 

@@ -10,8 +10,6 @@ From top to bottom, a frame contains:
 The functions do no I/O. The same content and terminal size always produce the same frame.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from heapq import nsmallest

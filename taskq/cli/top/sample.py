@@ -4,8 +4,6 @@ If the cluster has no leader, the data comes from the connected node and may be 
 `taskq top` useful during an outage.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from heapq import nsmallest

@@ -3,8 +3,6 @@
 This module runs the refresh loop. `sample.py` reads the data, and `frame.py` draws it.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

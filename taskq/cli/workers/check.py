@@ -5,8 +5,6 @@ again from the start, and finished steps return their stored results. This comma
 waiting workflow locally, and reports those that no longer match the code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

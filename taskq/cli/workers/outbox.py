@@ -5,8 +5,6 @@ the cluster refuses stay in the table until they are retried or dropped. A row t
 yet, for example because its queue is full, is marked as waiting.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """Sets up and runs the outbox relays of `taskq worker` and `taskq outbox relay`."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading
@@ -11,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskq.cli.command import DURATION, Failure, Function
+from taskq.cli.command import DURATION, Failure
 from taskq.worker import supervision
 
 if TYPE_CHECKING:
@@ -31,7 +29,7 @@ class _Databases(click.types.StringParamType):
 DATABASES = _Databases()
 
 
-def max_age_option(name: str) -> Callable[[Function], Function]:
+def max_age_option[Function: Callable[..., Any]](name: str) -> Callable[[Function], Function]:
     """Returns a click option called `name` that sets a relay's `max_age`."""
     text = (
         "Mark submits older than this as refused, unless the cluster already has them. By default,"
@@ -40,7 +38,7 @@ def max_age_option(name: str) -> Callable[[Function], Function]:
     return click.option(name, type=DURATION, help=text)
 
 
-def metrics_option(name: str) -> Callable[[Function], Function]:
+def metrics_option[Function: Callable[..., Any]](name: str) -> Callable[[Function], Function]:
     """Returns a click option called `name` that sets the address of the metrics server."""
     text = "Serve the outbox's metrics for Prometheus here. Default host: 127.0.0.1."
     return click.option(name, metavar="[HOST:]PORT", help=text)

@@ -5,8 +5,6 @@ function runs as it would in a worker, with two differences. Requests that would
 are blocked, and a replay that hangs is abandoned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

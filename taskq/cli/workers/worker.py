@@ -4,8 +4,6 @@ The command can also relay outboxes, which are database tables of tasks to submi
 started the worker, the `supervision` module reports to that parent process.
 """
 
-from __future__ import annotations
-
 import difflib
 import gc
 import logging

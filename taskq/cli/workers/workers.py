@@ -1,7 +1,5 @@
 """Implements `taskq workers list` and `taskq workers stop`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any

@@ -8,8 +8,6 @@ A `BatchReply` has one answer per member. An answer is a list `[ok, fields]`. If
 `fields` describes the member's success, such as a `Submitted`. Otherwise it describes a `Refusal`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import repeat

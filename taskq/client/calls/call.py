@@ -12,8 +12,6 @@ OutcomeUnknown, unless that refusal proves that no attempt had any effect.
 clock, so its callers pass in the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator

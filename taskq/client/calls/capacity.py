@@ -7,8 +7,6 @@ so the pace grows quickly when there is room. Submits that wait for the same roo
 A submit's *weight* is 1, plus 1 for each `SIZE_PER_WEIGHT` bytes of its payload.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

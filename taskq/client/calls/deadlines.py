@@ -4,8 +4,6 @@ The calls are kept in a heap, ordered by deadline. A call that ends in time is n
 immediately. Instead, ended calls are pruned in bulk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable

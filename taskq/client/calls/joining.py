@@ -8,8 +8,6 @@ No call is delayed to fill a batch, and the calls stay in order. Each call keeps
 deadline. A retry is always sent alone.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ Most of these functions also validate an argument from the user. Their `name` pa
 of that argument, for error messages.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 
@@ -15,7 +13,7 @@ from taskq.limits import DURATION_MS_MAX, WALL_MS_MAX
 from taskq.primitives.exact import exact
 
 # A duration in the public interface: seconds, or a timedelta.
-Duration = float | timedelta
+type Duration = float | timedelta
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)

@@ -12,8 +12,6 @@ Every field is declared with a kind, such as `Time` or `Duration` (see `taskq/fi
 conversion depends on that kind, so a new field automatically appears in every notation.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Formats the arguments in a task's payload for display, such as `'Ann', times=2`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from taskq.messages import sealed

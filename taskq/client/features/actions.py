@@ -8,9 +8,6 @@ There are two interfaces, and the cluster applies the same rules to both:
   all versions. They are defined at the end of this module.
 """
 
-from __future__ import annotations
-
-import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -31,6 +28,7 @@ from taskq.commands import CancelTask, DeleteDead, PurgeQueue, RedriveDead
 from taskq.errors import TaskqError
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, StopWorker
+from taskq.primitives.signatures import set_signature, signature_of
 from taskq.results import ONLY_SUSPENDED, TaskState
 
 # A filter may skip millions of tasks, so only this many error messages are kept.
@@ -164,9 +162,7 @@ def _method[**P](
     method.__name__ = action.value
     method.__qualname__ = action.value
     method.__doc__ = docstring
-    method.__annotations__ = dict(act.__annotations__)
-    del method.__annotations__["action"]
-    method.__signature__ = inspect.signature(partial(act, action))  # type: ignore[attr-defined]
+    set_signature(method, signature_of(partial(act, action)))
     return method
 
 

@@ -7,8 +7,6 @@
 Each has an async class with the implementation, and a blocking wrapper.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime

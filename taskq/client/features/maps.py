@@ -5,8 +5,6 @@ written. Every change carries a unique id, so the cluster applies the change onl
 client retries the request. These ids have the format of task ids, and come from `new_task_id`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

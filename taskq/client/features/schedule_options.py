@@ -1,7 +1,5 @@
 """Validates the arguments of `Schedules.put`, and builds the `PutSchedule` command from them."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime, tzinfo
 from typing import Literal, Protocol, TypedDict

@@ -6,8 +6,6 @@ time is a moment at which the schedule should submit its task.
 The async classes have the implementation. `Schedule` and `Schedules` are blocking wrappers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta

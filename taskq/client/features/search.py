@@ -4,8 +4,6 @@ The functions `search`, `count` and `task_names` become methods of `AsyncClient`
 take `self`. `client.actions` selects tasks with the same `TaskFilter`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass

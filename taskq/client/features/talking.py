@@ -5,8 +5,6 @@ until there is something to return. This module returns bytes, which an app's ta
 decode.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

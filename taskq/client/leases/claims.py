@@ -10,8 +10,6 @@ A reply is full if it has as many tasks as the claim asked for, or as the broker
 reply switches to backlog mode, and any other reply switches back to idle mode.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

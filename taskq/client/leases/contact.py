@@ -1,9 +1,6 @@
 """Tracks a worker's contact with the cluster, retries its requests, and warns about outages."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.errors import (
@@ -15,8 +12,6 @@ from taskq.errors import (
     TaskqError,
     Unavailable,
 )
-
-Reply = TypeVar("Reply")
 
 # The errors that a request may raise. OSError includes TimeoutError.
 FAILURES = (TaskqError, OSError)
@@ -97,7 +92,9 @@ class Contact:
         hint_secs = error.retry_after if isinstance(error, RequestRefused) else 0.0
         await real_sleep_async(max(hint_secs, PAUSE_SECS))
 
-    async def repeat(self, request: Callable[..., Awaitable[Reply]], *arguments: object) -> Reply:
+    async def repeat[Reply](
+        self, request: Callable[..., Awaitable[Reply]], *arguments: object
+    ) -> Reply:
         """Returns the reply to `request(*arguments)`, and retries after temporary errors."""
         while True:
             try:

@@ -9,8 +9,6 @@ busy cluster may answer every heartbeat later than that. So one heartbeat at a t
 its answer is awaited in the background, while the repetitions go out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any

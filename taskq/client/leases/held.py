@@ -10,8 +10,6 @@ A lease goes through these phases:
 This module has no clock and does no I/O. Callers pass in times, as seconds on a monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto

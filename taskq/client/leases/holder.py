@@ -4,8 +4,6 @@ The keeper claims tasks from the cluster and keeps their leases alive. The compo
 tasks, such as a worker or a gRPC stream, is called the holder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ coordinates three parts:
 `docs/internals/leases.md` describes what happens in each kind of failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

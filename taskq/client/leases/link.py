@@ -4,8 +4,6 @@
 `SessionLink` implements the interface with a client.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol

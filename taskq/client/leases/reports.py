@@ -10,8 +10,6 @@ ways:
 - All other reports are sent immediately, each in its own request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence

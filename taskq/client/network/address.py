@@ -6,8 +6,6 @@ The scheme `taskqs://` selects TLS. Such a URL may end with the paths of certifi
 `KEY` is an optional API key. It never appears in an error message or a `repr`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 

@@ -11,8 +11,6 @@ The bypass always connects to the same node as the main connection, and closes w
 bypass fails, its calls are sent over the main connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -7,8 +7,6 @@ forked child never uses its parent's connection.
 A long poll is a read that the node holds until it has something to return, such as a result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

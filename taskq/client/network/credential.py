@@ -7,8 +7,6 @@ connection, so that the key can be replaced while a worker runs.
 The key never appears in an error message, a log or a `repr`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from hashlib import sha256

@@ -8,8 +8,6 @@ A host name may resolve to several IP addresses. In this package, a resolved IP 
 port is called a place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

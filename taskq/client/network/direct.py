@@ -26,8 +26,6 @@ Two rules keep this safe:
   an unread answer on the socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

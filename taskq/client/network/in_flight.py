@@ -4,8 +4,6 @@ A call is one command of the program. A long poll is a request that the node hol
 there is something to return. All other requests are urgent.
 """
 
-from __future__ import annotations
-
 from taskq.client.calls.call import Call
 from taskq.limits import KIB
 

@@ -8,8 +8,6 @@ as any node of its own cluster is reachable. If only another cluster answers, th
 switches to that cluster and logs a warning.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

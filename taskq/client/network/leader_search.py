@@ -13,8 +13,6 @@ Followers forward requests to the leader, so a move is normally just an optimiza
 essential if the connected node is cut off from the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

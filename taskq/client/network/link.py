@@ -13,8 +13,6 @@ of extra connection:
 - `Direct` lets blocking callers send requests from their own threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

@@ -7,8 +7,6 @@ A long poll is a request that the node holds ("parks") until there is something 
 requests are urgent. Silence is noticed sooner while an urgent request is in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ The event loop's executor is not used, because Python shuts executors down when 
 returns. Other threads may still need to connect after that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import ipaddress

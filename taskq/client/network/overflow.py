@@ -12,8 +12,6 @@ The extra connections go to the same node as the main connection, and close when
 does. The client then retries the reads that were open on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Prepares certificate and key files for OpenSSL, which needs the path of a plain PEM file."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The attempts start at short intervals, so an attempt that hangs barely delays th
 on any event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence

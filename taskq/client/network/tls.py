@@ -5,8 +5,6 @@ in that order of precedence. Before each connection, the client checks whether t
 changed. A running worker therefore picks up renewed certificates.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -8,21 +8,16 @@ The worker stores the run in `current_run`. That is a context variable, so it is
 run's requests in the client's background thread.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from taskq.client.runtime.loop_thread import blocks_a_loop
 from taskq.client.runtime.real_sleep import real_sleep_async
-
-Error = TypeVar("Error", bound=BaseException)
-
 
 # A wait whose timeout is at most this long is only a poll, and does not justify an extra slot.
 POLL_SECONDS_MAX = 1.0
@@ -138,7 +133,7 @@ class WorkflowRun(Protocol):
     def step_count(self) -> int:
         """How many steps its code has reached."""
 
-    def final(self, error: Error) -> Error:
+    def final[Error: BaseException](self, error: Error) -> Error:
         """Marks an error as permanent, so that the workflow is not retried. Returns the error."""
 
 

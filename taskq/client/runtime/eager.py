@@ -5,8 +5,6 @@ therefore call the functions here, which do nothing unless a test has switched `
 `taskq/testing/eager.py` has the broker's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

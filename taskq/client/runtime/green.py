@@ -7,8 +7,6 @@ This module uses gevent or eventlet only if the program has imported it. The pro
 patch late, so names such as `threading.Thread` are looked up at each use, rather than at import.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors

@@ -1,7 +1,5 @@
 """Supplies random numbers for retry delays, which must differ between forked processes."""
 
-from __future__ import annotations
-
 import os
 import random
 from typing import cast

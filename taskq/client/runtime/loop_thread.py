@@ -7,8 +7,6 @@ This module deliberately has no global lock. A lock that was created before such
 all greenlets, and a lock that was held during a fork would stay locked in the child.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -17,12 +15,10 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
 from taskq.client.runtime.watch import StallTimeout, WatchedCall
-
-Reply = TypeVar("Reply")
 
 _log = logging.getLogger("taskq.client")
 
@@ -78,7 +74,7 @@ class LoopThread:
         """Returns whether `loop` is this object's loop, and runs in another thread."""
         return loop is self._loop and self._runner not in (None, threading.get_ident())
 
-    def run(
+    def run[Reply](
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:
         """Runs a coroutine on the loop, blocks until it has ended, and returns its result.
@@ -111,7 +107,7 @@ class LoopThread:
             blocks_a_loop.reset(token)
         return watch.result()
 
-    async def run_async(
+    async def run_async[Reply](
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:
         """Works like `run` for a caller on another event loop, without blocking that loop."""
@@ -133,7 +129,7 @@ class LoopThread:
                 await asyncio.wait((ended,), timeout=seconds)
         return watch.result(asyncio.CancelledError)
 
-    def _watch(
+    def _watch[Reply](
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout, on_end: Callable[[], None]
     ) -> WatchedCall[Reply]:
         try:

@@ -4,8 +4,6 @@ A parent that is killed by SIGKILL cannot stop its children. Without this module
 processes would keep running, and the demo's broker would keep its port.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -8,8 +8,6 @@ This module does not simply save `time.sleep` and `asyncio.sleep` when it is imp
 may already be patched by then.
 """
 
-from __future__ import annotations
-
 import asyncio.tasks
 
 from taskq.client.runtime.green import green_sleep

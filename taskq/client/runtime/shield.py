@@ -1,7 +1,5 @@
 """Protects a future from the cancellation of the task that waits for it."""
 
-from __future__ import annotations
-
 import asyncio
 
 

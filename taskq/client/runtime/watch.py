@@ -6,8 +6,6 @@ schedules a probe, which is a trivial callback, on the loop. If the probe does n
 deadline has passed, the thread gives up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterator

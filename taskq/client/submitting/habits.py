@@ -4,14 +4,10 @@ Each table maps method names from Celery, Dramatiq, RQ, Huey and Django's tasks 
 write in taskq. For example, `task.delay()` raises an AttributeError that suggests `.submit(...)`.
 """
 
-from __future__ import annotations
-
 import dis
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any, NoReturn, TypeVar
-
-Class = TypeVar("Class", bound=type)
+from typing import Any, NoReturn
 
 SUBMIT_HABITS = {
     **dict.fromkeys(("delay", "send", "enqueue"), "write .submit(...)"),
@@ -48,7 +44,7 @@ HANDLE_HABITS = {
 }
 
 
-def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
+def advises[Class: type](habits: Mapping[str, str]) -> Callable[[Class], Class]:
     """Returns a class decorator that adds the advice in `habits` to AttributeError messages."""
 
     def missing(self: object, name: str) -> NoReturn:

@@ -14,15 +14,12 @@ Type checkers and editors treat the table as a dataclass, and give the method th
 dataclass's constructor. At run time, the fields produce the signature and text that `help` shows.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field, fields
-from typing import Any, Concatenate, NamedTuple, TypeVar, dataclass_transform
+from typing import Any, Concatenate, NamedTuple, dataclass_transform
 
-Value = TypeVar("Value")
-Method = TypeVar("Method", bound=Callable[..., Any])
+from taskq.primitives.signatures import signature_of
 
 # The heading above the list of options that `documents` appends to a docstring.
 LIST_HEADING = "\n\nOptions:\n\n"
@@ -48,8 +45,8 @@ class Option(NamedTuple):
     # The command-line flag and its placeholder, such as "--tag TAG". By default they are derived
     # from the option's name and type.
     flag: str = ""
-    # The type annotation, as source text.
-    annotation: str = ""
+    # The type of the option's values.
+    annotation: Any = None
 
 
 def option[Value](meaning: str = "", *, default: Value, **details: Any) -> Value:
@@ -84,7 +81,9 @@ def options_of(table: Any) -> dict[str, Option]:
     return options
 
 
-def documents(table: Any, default: object = MISSING) -> Callable[[Method], Method]:
+def documents[Method: Callable[..., Any]](
+    table: Any, default: object = MISSING
+) -> Callable[[Method], Method]:
     """Returns a decorator that documents a method's `**options` with the fields of a table.
 
     The fields appear in `inspect.signature` and `help`. If `default` is passed, it is shown as the
@@ -92,7 +91,7 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
     """
 
     def describe(method: Method) -> Method:
-        signature = inspect.signature(method)
+        signature = signature_of(method)
         explicit = [
             parameter
             for parameter in signature.parameters.values()
@@ -118,7 +117,7 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
     return describe
 
 
-def takes[**P](
+def takes[**P, Value](
     table: Callable[P, object], default: object = MISSING
 ) -> Callable[[Callable[..., Value]], Callable[Concatenate[Any, P], Value]]:
     """Works like `documents`, and also gives the method the table's signature for type checkers.

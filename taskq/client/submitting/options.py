@@ -9,8 +9,6 @@ named strings attached to the task. A new option must be a term; CONTRIBUTING.md
 one. In each declaration below, `wire` is the name of the field or term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any

@@ -7,8 +7,6 @@ Each `as_` function validates and converts one kind of option. It takes the user
 option's name, and raises TypeError or ValueError if the value is invalid.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskq.commands import SubmitTask

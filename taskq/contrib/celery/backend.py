@@ -10,8 +10,6 @@ the members, and the callback is the body. Each chord counts its finished member
 A parameter named `seconds` is the timeout of each request to the cluster.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

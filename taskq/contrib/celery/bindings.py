@@ -15,8 +15,6 @@ Each write to a map gets a version number, which is greater than that of all ear
 The coroutines run on the taskq client's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from hashlib import sha256

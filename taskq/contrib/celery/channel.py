@@ -11,8 +11,6 @@ of messages that many listeners can read (see `streams.py`).
 The methods run in the program's threads, and pass the work to the taskq client's event loop.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict, deque
@@ -43,7 +41,7 @@ from taskq.contrib.celery.envelope import (
 )
 from taskq.contrib.celery.internals import is_sent_to_fanout, may_hold_ack, reserved_count
 from taskq.contrib.celery.leases import Leases
-from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
+from taskq.contrib.celery.location import OUTAGES, wait_for
 from taskq.contrib.celery.members import running_member
 from taskq.contrib.celery.records import QueueRecords
 from taskq.contrib.celery.session import Session
@@ -298,7 +296,7 @@ class Channel(virtual.Channel):
                 return True
         return wait_for(exchanges.publish(outgoing, seconds), seconds)
 
-    def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
+    def _wait[Reply](self, request: Coroutine[Any, Any, Reply]) -> Reply:
         """Runs a request on the client's event loop, and returns its result."""
         return wait_for(request, self._session.seconds())
 

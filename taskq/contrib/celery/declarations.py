@@ -19,8 +19,6 @@ All changes run on the client's event loop. Other threads only read. A parameter
 the timeout of each request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

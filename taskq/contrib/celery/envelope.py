@@ -7,8 +7,6 @@ The task does not use Celery's task id as its own id. Celery reuses that id for 
 cluster would discard as a duplicate.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ The code runs on the taskq client's event loop. A parameter named `seconds` is t
 request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -6,8 +6,6 @@ is better than an `AttributeError` in the middle of a task.
 Each patched function gets the attribute `knows_taskq`, so that it is not patched twice.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

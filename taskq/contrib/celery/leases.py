@@ -14,8 +14,6 @@ while the program's thread is busy. Other threads may use only these attributes 
 `inbox`, `acks`, `error`, `asked` and `is_halted`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

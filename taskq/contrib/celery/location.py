@@ -10,14 +10,12 @@ The colon before the API key is optional. It makes the key look like a password,
 in its reports.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from hashlib import sha256
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
 from celery import current_task
@@ -37,8 +35,6 @@ from taskq.limits import (
     QUEUE_NAME_PATTERN,
 )
 from taskq.primitives.tracebacks import hides_variables
-
-Reply = TypeVar("Reply")
 
 # Errors which mean that the cluster is unreachable or has no leader. The request may be valid.
 OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)

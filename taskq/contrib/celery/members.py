@@ -10,8 +10,6 @@ is delivered to another worker. That worker finds the mark, and reports `WorkerL
 running the task. Celery reports the same error for a lost pool process.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import TYPE_CHECKING

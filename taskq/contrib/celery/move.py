@@ -6,8 +6,6 @@ A task is removed from the source only after the target has stored it. If the pr
 task is lost, but the task that was being moved may be in both brokers.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

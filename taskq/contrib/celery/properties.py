@@ -4,8 +4,6 @@ A warning is logged for each argument that has no effect on taskq. The module al
 special queues that Celery uses for remote control, events, broadcasts and results.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ client's event loop, in a background thread. The session also lets that thread w
 thread when a message arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

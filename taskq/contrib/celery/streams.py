@@ -12,8 +12,6 @@ A message that is too large for one value is split into parts, which are stored 
 The stream then holds a reference to the parts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -4,8 +4,6 @@ When a node fails, the taskq client finds the cluster's new leader by itself. ko
 lost connection, so a Celery worker keeps its consumer and its unacknowledged messages.
 """
 
-from __future__ import annotations
-
 import atexit
 import time
 from importlib.metadata import version

@@ -11,8 +11,6 @@ Connections coordinate through the map `upkeep`, a key-value table in the cluste
     sweep              an expiring lock, taken by the connection that performs the sweep
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -8,8 +8,6 @@ Add the app and the backend to the project's settings:
 Then start a worker with `manage.py taskq_worker`. See `docs/guides/howto/django.md`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Defines the Django app that provides taskq's management commands and its outbox table."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 
 

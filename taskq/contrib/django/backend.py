@@ -5,8 +5,6 @@ option `outbox`, the task is instead written to a database table as part of the 
 then sends the committed rows to the cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import time

@@ -4,8 +4,6 @@ The backend uses `after_commit` to submit a task only when all open transactions
 worker uses `open_blocks` and `roll_back_to` to clean up transactions that a task left open.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING

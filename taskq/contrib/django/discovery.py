@@ -4,8 +4,6 @@ The name comes from the cluster, so it is not trusted. Only functions that are d
 `@task` can be found, and only modules of the project's own packages are imported.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Sequence
 from typing import Any

@@ -13,8 +13,6 @@ selected framework's classes. If the other framework has been imported, the back
 framework's signals, and raises exceptions that inherit from the classes of both frameworks.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import importlib
 import sys

@@ -5,8 +5,6 @@ sends the committed rows to the cluster. taskq accesses the table with plain SQL
 so that migrations create the table and tests flush it.
 """
 
-from __future__ import annotations
-
 from django.db import models
 
 from taskq.outbox.table import INDEXES, NAME

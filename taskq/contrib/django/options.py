@@ -5,8 +5,6 @@ in `@task(...)`. This module validates the options, and combines them into the `
 submitted to the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import partial

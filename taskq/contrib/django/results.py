@@ -8,8 +8,6 @@ The cluster drops the payload when a task completes, but Django shows the argume
 tasks. The result therefore contains a copy of the arguments.
 """
 
-from __future__ import annotations
-
 import builtins
 import re
 from collections.abc import Mapping, Sequence

@@ -12,8 +12,6 @@ The next attempt in the same worker thread waits for these steps. Signals theref
 and cannot pile up.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

@@ -3,13 +3,11 @@
 `manage.py taskq_worker` registers the schedules with the cluster when it starts.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar, Unpack, overload
+from typing import Any, Unpack, overload
 
 from django.conf import settings
 
@@ -22,8 +20,6 @@ from taskq.contrib.django.framework import Task, is_task, task_backends
 from taskq.contrib.django.options import BackendOptions
 from taskq.functions.encryption import FIXED_NONCE
 
-T = TypeVar("T")
-
 
 class _Options(ScheduleOptions, total=False):
     name: str | None
@@ -34,7 +30,7 @@ class _Options(ScheduleOptions, total=False):
 @overload
 def periodic[T](task: T, /, **options: Unpack[_Options]) -> T: ...
 @overload
-def periodic(**options: Unpack[_Options]) -> Callable[[T], T]: ...
+def periodic[T](**options: Unpack[_Options]) -> Callable[[T], T]: ...
 
 
 def periodic(task: Any = None, /, **options: Any) -> Any:

@@ -7,8 +7,6 @@ Tasks run in the test's own thread, so they share its database transaction:
         broker.run()
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

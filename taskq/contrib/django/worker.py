@@ -6,8 +6,6 @@ processes import an app by its path:
     taskq worker taskq.contrib.django.worker:backends.default
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable

@@ -7,8 +7,6 @@ arrives.
 Other programs use `pending_calls` to read those steps and find the unanswered calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -8,8 +8,6 @@ pydantic cannot load a value without running its validators. The value is theref
 usual, and this module then replaces the parts that differ from the stored JSON data.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Iterator, Set

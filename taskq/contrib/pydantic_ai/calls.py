@@ -19,8 +19,6 @@ field "refused" of the next request. If the workflow stops before that request i
 refusal is lost, and a replay may run the tool.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -8,8 +8,6 @@ asyncio tasks of an async workflow, and is None in a synchronous workflow. `agen
 of `agent.run()`. Its label, such as "support#2", is the prefix of its step names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, nullcontext

@@ -6,8 +6,6 @@ exception note with the class and its attributes as JSON. `rebuild_error` recrea
 from that note.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -14,8 +14,6 @@ In this module, `run` is the current execution of a workflow. `run.conductor` sc
 tasks of an async workflow, and is None in a synchronous workflow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable

@@ -18,8 +18,6 @@ them therefore stores a digest of its prompt, and uses the digest to find its la
 A variable named `run` is the current execution of the workflow, not an agent run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

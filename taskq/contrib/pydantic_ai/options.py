@@ -5,8 +5,6 @@ Each tool call runs as a workflow step. A tool sets the options of that step in 
     @agent.tool(metadata={"taskq": {"max_retries": 8}})
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta

@@ -13,8 +13,6 @@ the output. It has these keys:
     result    the changed output, if it can be stored as JSON
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

@@ -14,8 +14,6 @@ approved arguments, or change which of these outcomes a call had:
 `StoredCall` in `calls.py` describes what the workflow has stored about a call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace

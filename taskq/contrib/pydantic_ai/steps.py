@@ -10,8 +10,6 @@ called parts, which are stored before the step itself. The names of parts have a
 that the parts of different attempts cannot be mixed up.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

@@ -14,8 +14,6 @@ cancellation reach it. A hook in another thread gets a "bridge" as its `call_nex
 caller to make the call. The call sees any context variables that the hook has set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

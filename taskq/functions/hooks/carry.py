@@ -6,8 +6,6 @@ By default, the values are also part of a task's unique key, which detects dupli
 example, the same call for two different tenants then creates two tasks.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Mapping

@@ -15,8 +15,6 @@ Start hooks use the process's default query thread. If they leave a connection o
 that thread whenever it is free. `kept_connections.py` has the rules for such connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -24,13 +22,12 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from taskq.functions.hooks import kept_connections
 
 _log = logging.getLogger("taskq.worker")
 
-Result = TypeVar("Result")
 
 # A default query thread that stays busy for this long belongs to background work of a start hook.
 _BUSY_SECONDS = 1.0
@@ -169,7 +166,7 @@ def close_connections() -> None:
 class RenewingThreadPool(ThreadPoolExecutor):
     """The thread pool that serves `asyncio.to_thread` in tasks."""
 
-    def submit(
+    def submit[Result](
         self, function: Callable[..., Result], /, *args: Any, **kwargs: Any
     ) -> Future[Result]:
         """Schedules a call, and renews the thread's connections before and after it."""

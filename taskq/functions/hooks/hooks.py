@@ -6,8 +6,6 @@ simply called, which would not run a generator's body. Registering a generator o
 as one of those kinds raises TypeError.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

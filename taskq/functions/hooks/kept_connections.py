@@ -7,8 +7,6 @@ open instead, for as long as it works. A positive `CONN_MAX_AGE` still applies.
 The arguments called `connection` are Django's wrappers, which outlive their database sessions.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ the SDK is initialized only in the worker's main process, Sentry instead receive
 worker logs when a task fails permanently.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import logging

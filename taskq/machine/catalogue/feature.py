@@ -4,8 +4,6 @@ The catalogue lists the task functions that workers have published. A function's
 queue and its name, separated by a space. A `scope` is None if the caller may access every queue.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterator

@@ -15,8 +15,6 @@ In the last three kinds of record, the first field is the tenant that wrote the 
 counts against that tenant's quota.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Mapping

@@ -20,8 +20,6 @@ A worker first sends only a *digest*, which is a hash of its functions. It sends
 themselves only if the answer has `wanted` set.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from taskq.errors import ErrorCode, Refusal, refuse

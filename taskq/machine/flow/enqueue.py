@@ -13,8 +13,6 @@ purpose (`repeats.py`).
 Functions whose names begin with `why_` return a refusal, or None if there is no objection.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final, cast
 

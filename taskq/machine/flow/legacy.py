@@ -9,8 +9,6 @@ current rules in `unique.py` and `debounce.py` in two ways:
 - A debounce changes only the payload, headers and due time of the waiting task.
 """
 
-from __future__ import annotations
-
 from taskq.errors import Refusal
 from taskq.machine.flow.debounce import take_content
 from taskq.machine.flow.repeats import keep_joined

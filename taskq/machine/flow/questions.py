@@ -8,8 +8,6 @@ A task with the option `until_end` *keeps its slot*: it counts against its lane 
 between its runs. A new workflow is *held* if it must wait because workflow storage is full.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Iterator

@@ -14,8 +14,6 @@ From feature level 3 on, a note lasts as long as its task is known. When the rep
 `keep_longer` appends the current time to the note, and then checks the task at growing intervals.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq import levels

@@ -5,8 +5,6 @@ A *closed* limit is paused. A lane's *weight* sets its share of the workers.
 The handlers update the affected lines, so that the next claim sees the change.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from functools import partial
 

@@ -8,8 +8,6 @@ separate lane (tenant) of that queue, and its backlog is bounded. A delivery bey
 becomes a dead letter at once, so that an operator can see and redrive it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

@@ -10,8 +10,6 @@ begin with the literal character `8`:
 The slots form a ring buffer. When it is full, each new worker replaces the oldest.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import keys

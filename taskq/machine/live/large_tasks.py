@@ -12,8 +12,6 @@ Only the totals are cached in memory. The other records are few, at most about a
 budget, and are read when needed.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from taskq.machine.records import keys

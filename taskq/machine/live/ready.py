@@ -12,8 +12,6 @@ by tasks that arrive within 255 * ageing_ms, and ranks never need to be recomput
 `ReadyWindow` is the cache of one queue. `WindowBudget` limits the memory of all windows together.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

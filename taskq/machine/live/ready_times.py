@@ -15,8 +15,6 @@ recognise them, and may still decrement a count. A count can therefore be too lo
 high.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import keys

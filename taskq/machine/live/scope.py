@@ -4,8 +4,6 @@ An unrestricted key has the scope None. Anything outside a scope is treated as i
 Log entries carry no API keys, so command handlers never receive a scope.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator

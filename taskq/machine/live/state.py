@@ -7,11 +7,9 @@ This module also handles the two commands that affect the whole state. `Configur
 settings. `RaiseLevel` raises the feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import fields, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from taskq import levels
 from taskq.commands import Configure, RaiseLevel
@@ -51,8 +49,6 @@ _SINCE = {
 # A jump of the wall clock is recorded for operators, unless its size is between these bounds.
 MOVED_BACK_MS = -5_000
 MOVED_FORWARD_MS = 60_000
-
-_Memory = TypeVar("_Memory")
 
 
 class LeaseLost(NamedTuple):
@@ -214,9 +210,9 @@ class State:
         """Describes what a suspended workflow is waiting for."""
         return self.steps.note(self, task)
 
-    def memory(self, kind: type[_Memory]) -> _Memory:
+    def memory[Memory](self, kind: type[Memory]) -> Memory:
         """Returns the in-memory state of a feature, given its class."""
-        found: _Memory = self._memories[kind]
+        found: Memory = self._memories[kind]
         return found
 
     def watch(self, task: Task) -> bool:

@@ -4,8 +4,6 @@ The limit applies to the results of its steps and child tasks, to the signals th
 its answers to them, and to the named values that it publishes.
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.machine.live.state import State
 from taskq.messages.steps import VALUE_SIZE_MAX

@@ -13,8 +13,6 @@ Every workflow also has a `9 p` key whose wait is "", so that all workflows can 
 Workflows that were suspended before the upgrade to level 4 are added gradually, by `build`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import Any, Final, NamedTuple

@@ -14,8 +14,6 @@ A worker that was declared dead may come back without registering again. The lea
 the worker's registration from `Workers.lapsed`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING

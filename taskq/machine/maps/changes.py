@@ -12,8 +12,6 @@ key for a different command is refused. To detect the reuse, the receipt also st
 the command, called its *fingerprint*.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Callable

@@ -4,8 +4,6 @@ This module also checks the stored records of maps for consistency. `memory.py` 
 records, and `live/feature.py` documents the fields of `Feature`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskq.errors import ErrorCode, Refusal, refuse

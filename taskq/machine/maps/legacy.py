@@ -4,8 +4,6 @@ A cluster follows this rule until an upgrade raises its feature level. The curre
 `changes.py`, evicts nothing if the write is going to be refused.
 """
 
-from __future__ import annotations
-
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State
 from taskq.machine.maps.memory import Maps

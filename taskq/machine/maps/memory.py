@@ -17,8 +17,6 @@ There are four indexes of deadlines: each budget has one for evictable pairs, an
 pairs. Their prefixes are the constants that begin with `DUE`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

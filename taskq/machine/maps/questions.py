@@ -3,8 +3,6 @@
 An expired pair may still be stored, but is never returned.
 """
 
-from __future__ import annotations
-
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ENTRY_SIZE_MAX, LIST_SCAN_MAX
 from taskq.machine.live.scope import KeyScope, prefix_of

@@ -13,8 +13,6 @@ earlier output. This module also deletes the output of deleted tasks, and checks
 for consistency.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, Final

@@ -14,8 +14,6 @@ Both records identify a step by its *label*, which is usually its name (see `lab
 label stands for output that is written outside any step.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -18,8 +18,6 @@ instead of the task id. A new task can therefore reuse the id of a deleted task 
 still exist.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from taskq.machine.live.state import State

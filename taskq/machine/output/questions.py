@@ -11,8 +11,6 @@ A reader's cursor has two parts. `after` is the number of the last entry that it
 `origin` identifies the sequence to which that number belongs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.errors import ErrorCode, Refusal, refuse

@@ -11,8 +11,6 @@ The *overhead* is the part of a size that is due to encryption. `trim` does not 
 encrypted ring keeps as much content as an unencrypted ring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -8,8 +8,6 @@ overwrite newer values. Each value therefore has an `order`: the point in the wo
 value was set. A replayed value is ignored if the stored value has a higher order.
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER

@@ -10,8 +10,6 @@ A task's output and log are stored in *rings*, which drop their oldest items whe
 Both belong to the head of the task's output (`memory.py`).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq import levels

@@ -6,8 +6,6 @@ the node, so only the difference between two samples is meaningful.
 Ready tasks are sorted by their place, whose rank is derived from the task's priority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

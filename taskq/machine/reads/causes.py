@@ -14,8 +14,6 @@ Ready tasks wait either in their queue or in a line of flow control. A `scope` l
 what the client's API key may see.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from functools import cached_property

@@ -5,8 +5,6 @@ tasks, most recent first. Each page examines at most `FAILURE_SCAN_MAX` tasks, a
 groups and a cursor. The client merges the groups of all pages (`taskq/text/failure_groups.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from itertools import islice

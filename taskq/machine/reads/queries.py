@@ -7,8 +7,6 @@ A listing does a bounded amount of work, and returns a cursor. A short page is t
 necessarily the last page.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ A client needs this before it repeats an old submit. If the cluster does not kno
 was either never submitted, or has ended and been deleted by retention.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.limits import MIB

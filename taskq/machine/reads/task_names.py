@@ -6,8 +6,6 @@ whose name has no row are counted in overflow rows (`rests`), and are reported a
 overflow row belongs to one queue, or to the whole cluster if its queue is `NO_QUEUE`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from heapq import nsmallest
 

@@ -4,8 +4,6 @@
 `DeadlineHeap` tracks the deadlines of leases and workers, which are always in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple, Protocol

@@ -10,8 +10,6 @@ the entry's layout and the commands that are allowed. A node that does not suppo
 the whole entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

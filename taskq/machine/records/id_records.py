@@ -4,8 +4,6 @@ A record is deleted when its last id is removed. Functions with a `size` paramet
 longer fixed-size items that end in an id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 from struct import unpack as unpack_struct

@@ -21,8 +21,6 @@ Callers must never add an id that the set already contains. The same functions a
 (`position.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush

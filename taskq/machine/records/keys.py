@@ -59,8 +59,6 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     B                              the progress of adding older tasks to `A`
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -12,8 +12,6 @@ The added 1 marks a timely id. It also makes a timely id sort after the other id
 millisecond. That order is right because a task is submitted only after its id was created.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records.id_records import ID_SIZE, MOMENT_SIZE

@@ -1,7 +1,5 @@
 """Encodes the state's records as msgpack arrays that start with the format version."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

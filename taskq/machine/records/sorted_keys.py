@@ -3,8 +3,6 @@
 There is no cost until the first read. Later reads sort only the new keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterator
 from typing import Final

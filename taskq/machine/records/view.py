@@ -3,8 +3,6 @@
 A node uses an overlay on LevelDB (`cluster/storage`). Tests and the simulator use `MemoryView`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol

@@ -8,8 +8,6 @@ and finally TTLs and total timeouts. If a worker and its lease expire together, 
 counts once, as the worker's death.
 """
 
-from __future__ import annotations
-
 from taskq.commands import Advance, DeregisterWorker
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State

@@ -7,8 +7,6 @@ Most ready tasks wait directly in their queue, sorted by their place. Flow contr
 in lines, and decides when it is their turn.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq import levels

@@ -8,8 +8,6 @@ is `backoff_ms * 2**(n - 1)`, capped at `backoff_max_ms`, with 20% jitter. The j
 from the task's id and attempt number, so that all nodes agree.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from zlib import crc32
 

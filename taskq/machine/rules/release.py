@@ -11,8 +11,6 @@ A task with the option `at_most_once` becomes a dead letter instead, unless the 
 another run is safe. `RunAgain`, `ReturnTasks`, `PauseRun` and `Nack.unknown_task` state that.
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.commands import Nack, RunAgain
 from taskq.errors import Refusal

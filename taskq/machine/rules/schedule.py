@@ -8,8 +8,6 @@ From feature level 4 on, a task that is scheduled more than 30 minutes ahead cou
 until it is ready. Delayed tasks have separate capacity limits (see `submit.py`).
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.machine.live.moves import make_ready, move, start_ttl
 from taskq.machine.live.state import State

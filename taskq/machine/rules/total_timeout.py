@@ -7,8 +7,6 @@ The cancellation is an ordinary one without force, so a running task or a workfl
 Until then, `Task.reason` holds the reason with which it will end.
 """
 
-from __future__ import annotations
-
 from taskq.machine.live.state import State
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.rules.ending import attempt_summary

@@ -11,8 +11,6 @@ cannot reuse their names. A *declaration* is a command that lists all schedules 
 code. A *put* is the definition of one schedule, a `PutSchedule`.
 """
 
-from __future__ import annotations
-
 from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
 from taskq.cron.schedules import canonical, timing_of

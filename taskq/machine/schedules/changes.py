@@ -5,8 +5,6 @@ the payload and options of the task to submit. `release.py` uses the same functi
 schedules that an app declares in its code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 `live/feature.py` documents the fields of `Feature`. `memory.py` describes the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskq.machine.live.feature import Feature, Tally

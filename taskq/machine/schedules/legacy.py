@@ -7,8 +7,6 @@ Under the older rules, one declaration defines all schedules of an app. The decl
 highest app version wins. If the versions are equal, the one with the newest source files wins.
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State

@@ -13,8 +13,6 @@ A new or resumed schedule is *unplanned* until the leader has computed its first
 submit its task *rests* until the previous task has ended, or until it is time to retry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Collection, Iterator

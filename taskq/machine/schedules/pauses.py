@@ -5,8 +5,6 @@ longer declared (`release.py`). A deleted schedule may return after a rollback, 
 If it was paused, it must then still be paused. The pauses are stored in the app's `Roster`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from taskq.limits import BATCH_COUNT_MAX

@@ -11,8 +11,6 @@ adjustment of the clock.
 All times are wall-clock milliseconds, and `wall` is the current time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from itertools import islice, takewhile
 

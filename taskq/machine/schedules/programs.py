@@ -16,8 +16,6 @@ Programs exist from feature level 3 on. The catalogue, which lists the functions
 publish, also uses these classes to decide which release's functions apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 Only a schedule's next due time is stored. The answering node computes the later due times.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from heapq import nsmallest
 from itertools import islice

@@ -14,8 +14,6 @@ Two kinds of senders do not declare again when groups change: workers below feat
 command `taskq schedules sync`. For these senders, a schedule is kept whenever there is doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from functools import cached_property

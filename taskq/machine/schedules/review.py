@@ -7,8 +7,6 @@ could claim tasks that were meant for this app.
 Both facts come from the rosters of running workers (`roster.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -12,8 +12,6 @@ A *local* worker is started by the commands `taskq up` and `taskq dev`.
 Rosters exist from feature level 5 on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from operator import attrgetter

@@ -7,8 +7,6 @@ The result affects the replicated state, so it must be the same on all nodes. Th
 library, whose version could differ between nodes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

@@ -19,8 +19,6 @@ without reading such a signal, it *hands on* the signal to the next task with th
 An `Answer` without an outcome means that the sender must keep waiting.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -22,8 +22,6 @@ has no receiver. Only signals with an attached task can move to the next workflo
 these signals in `start_count`, and by name in `start_counts`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

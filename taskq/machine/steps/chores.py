@@ -19,8 +19,6 @@ A drop keeps unread signals. Later sweeps and drops skip those signals by starti
 position `head.kept_to`. Otherwise every restart would scan all unread signals again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Final

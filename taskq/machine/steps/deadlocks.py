@@ -18,8 +18,6 @@ A *holder* is a member that has a slot, a unique key or an answer that another m
 The state of a check is stored in the workflow's head.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.flow.lines.slots import keepers_from

@@ -17,8 +17,6 @@ A sender can attach a task that is submitted if the signal has no receiver (`Sto
 Only such signals can move. `start_count` is their number, and `start_counts` splits it by name.
 """
 
-from __future__ import annotations
-
 from taskq.machine.flow.unique import find_hold
 from taskq.machine.live.state import State
 from taskq.machine.reads.queries import has_given_up

@@ -15,8 +15,6 @@ that the key goes to the same call (`workflows/runs/steps/names.py`). A new life
 notes.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -9,8 +9,6 @@ the run's slot on the worker.
 Nothing here changes the stored state. `docs/internals/runs.md` lists all the rules.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq import levels

@@ -29,8 +29,6 @@ sender that waits for an answer follows the receipts.
 `chaos/models/mailbox.py` shows what goes wrong without each of these rules.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

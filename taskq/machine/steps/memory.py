@@ -5,8 +5,6 @@ A workflow has one record per step, and a head. `records.py` defines the formats
 Heads are cached only while one log entry is being applied, so a suspended workflow uses no memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -18,8 +18,6 @@ The search follows these dependencies until it reaches a task that can start:
     running                                 nothing, because its own worker handles its waits
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice

@@ -8,8 +8,6 @@ Steps are ordered by their position. Received signals are steps, too. A restart 
 steps, except for its unread signals.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq import levels

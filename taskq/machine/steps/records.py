@@ -34,8 +34,6 @@ Records omit the unused fields of later feature levels, so that old and new node
 bytes during an upgrade.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final, NamedTuple

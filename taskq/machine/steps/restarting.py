@@ -4,8 +4,6 @@ The task keeps its id and its unread signals. Its other recorded steps are delet
 workflow can restart to keep its history short.
 """
 
-from __future__ import annotations
-
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State

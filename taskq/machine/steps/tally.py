@@ -7,8 +7,6 @@ requires another record adds a hash to the balance. The required record subtract
 the state is consistent, all balances end at zero.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

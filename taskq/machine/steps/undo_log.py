@@ -9,8 +9,6 @@ the chance to do so: a task with the flag `OWES_UNDOS` runs again before it ends
 forced cancellation skips that run.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from taskq.errors import ErrorCode, Refusal, refuse

@@ -19,8 +19,6 @@ reports a false one.
 The owners of a pool's slots are looked up for each line of flow control.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

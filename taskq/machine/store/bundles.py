@@ -11,8 +11,6 @@ Bundles are used only once the task index is complete (`task_index.py`). Until t
 the index build find tasks by scanning their heads.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq.machine.records import keys

@@ -4,8 +4,6 @@ The counts are replicated, so they survive restarts and failovers. They are writ
 log entry. All sizes are in bytes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Any
 

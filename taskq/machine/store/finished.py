@@ -11,8 +11,6 @@ All times are in milliseconds, on the clock by which retention measures age (`St
 parameter `now` is the time of the current log entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from taskq.machine.records import keys

@@ -11,8 +11,6 @@ A busy cluster deletes a task for each new task. To save writes, the value of an
 list more ids that expire at the same time. This applies from feature level 2 on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

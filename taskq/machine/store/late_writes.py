@@ -13,8 +13,6 @@ so deferred writes must stay out of the digest. The details depend on the cluste
   digest when they are set. The other fields are compared when the task is next saved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from taskq import levels

@@ -9,8 +9,6 @@ worker may still resend the claim. Most claims end before the next flush to disk
 record is deferred (see `late_writes.py`). All leases are also in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from heapq import nsmallest
 from typing import Any

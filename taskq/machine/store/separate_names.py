@@ -16,8 +16,6 @@ moved, and a task is always removed from the same sets to which it was added.
 - A name gives up its place when its last task leaves the state's sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ The value comes first, so that it can be searched without its label. The positio
 key in time, and ends in its id (`records/position.py`). Updating the index needs no reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -8,8 +8,6 @@ head of a running task therefore still says READY, and the changes are stored in
 A `Draft` is a submitted task that has not been accepted yet.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgpack

@@ -24,8 +24,6 @@ The index exists from feature level 2 on, and `build` gradually adds older tasks
 so it already sorts by time. For every other id, the timeline stores a position.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from functools import lru_cache

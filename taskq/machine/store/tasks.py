@@ -13,8 +13,6 @@ ended.
 A caller that changes a task must save it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from heapq import heappop, heappush, merge
 from typing import Final

@@ -10,8 +10,6 @@ reads.
 Tasks from before level 3 are added gradually, in the order of their ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any

@@ -8,8 +8,6 @@ A task stops being young when its head is saved again. Claiming a task does not 
 task stays young during its first run.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import keys

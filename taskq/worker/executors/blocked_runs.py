@@ -5,8 +5,6 @@ capacity in a full queue. If all runs are waiting, the worker is at a standstill
 then runs the awaited tasks in extra slots, beyond the worker's concurrency.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection

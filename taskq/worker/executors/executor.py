@@ -8,8 +8,6 @@ The worker calls an `Executor`, and the executor reports back through `Runs`.
                  +--> stop() -------> run_ended()
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol

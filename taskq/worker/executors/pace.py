@@ -7,8 +7,6 @@ The estimates are cautious: one long run raises them at once, but short runs low
 This module reads no clock. The caller measures all times, in seconds.
 """
 
-from __future__ import annotations
-
 # The worker prefetches only as many tasks as it expects to start within this time.
 HORIZON_SECS = 0.05
 # Prefetching more tasks than this does not make a worker faster (measured with no-op tasks).

@@ -1,7 +1,5 @@
 """Sets up a worker's default logging, which writes readable lines to standard error."""
 
-from __future__ import annotations
-
 import logging
 
 from taskq.text.visible import visible

@@ -12,8 +12,6 @@ them. Otherwise only the main process has handlers, and pool processes send thei
 OpenTelemetry's handler runs in the pool process either way, because it needs the current span.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import queue

@@ -7,8 +7,6 @@ Apps can add handlers at any time, and `logging` has no filter that applies to a
 record factory adds a filter to each logger that workflow code uses.
 """
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import sys

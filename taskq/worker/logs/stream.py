@@ -5,8 +5,6 @@ closed. So these streams drop any data that they cannot write. They also write e
 delay, because buffered lines would be lost if the process were killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import io

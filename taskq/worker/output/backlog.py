@@ -8,8 +8,6 @@ Sizes are measured as weights: an item's size in bytes, plus a fixed overhead.
 cluster has replied to that write. This module reads no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -7,8 +7,6 @@ next use. All remaining connections are cut in the forked process, as if the ser
 Libraries are looked up in `sys.modules`, because only imported libraries can have connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -5,8 +5,6 @@ Each pool process therefore opens the read-only files again. Files that are open
 their shared position, because the processes would otherwise overwrite each other's data.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import gc

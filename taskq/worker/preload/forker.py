@@ -4,8 +4,6 @@ The template (`template.py`) is a copy of the worker, made after the app was imp
 in the worker, and asks the template over a socket to fork each new pool process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

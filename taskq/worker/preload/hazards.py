@@ -3,8 +3,6 @@
 The worker only warns, because it cannot know whether the tasks use these parts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -11,8 +11,6 @@ called in this order:
 Libraries are looked up in `sys.modules`, because only imported libraries have state to reset.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import logging

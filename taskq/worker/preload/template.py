@@ -5,8 +5,6 @@ It has one thread, and runs none of the app's code. When the worker exits, the t
 pool processes and exits too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

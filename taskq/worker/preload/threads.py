@@ -5,8 +5,6 @@ waits for ever. That includes *native* threads, which an extension starts withou
 knowledge. They can be listed only on Linux.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ With `preload`, pool processes are forked by a helper process, the template. The
 of the worker, so asyncio's own transport cannot manage them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -3,8 +3,6 @@
 The task itself receives its CancelledError only later, when the event loop resumes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast

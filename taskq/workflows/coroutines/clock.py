@@ -15,8 +15,6 @@ The real event loop knows only one timer for the run. That is the *alarm*, which
 earliest of the run's timers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable

@@ -17,11 +17,9 @@ reproduce:
 - If a hook has to wait, the run also stores a mark. The branch returns with a tick.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.workflows.coroutines.branches import current_branch
@@ -34,8 +32,6 @@ if TYPE_CHECKING:
 # The grace period: how long a turn waits for cancelled work to raise CancelledError. Exceeding it
 # is harmless, except that a mark has to be stored.
 GRACE_SECS = 0.05
-
-T = TypeVar("T")
 
 
 class _CancelledWaiter(asyncio.Future[None]):
@@ -74,7 +70,7 @@ class Detour:
 
     # --- doing the work ---------------------------------------------------------------------------
 
-    async def perform(self, work: Awaitable[T]) -> T:
+    async def perform[T](self, work: Awaitable[T]) -> T:
         """Awaits the work outside of turns, and returns its result.
 
         If this method raises CancelledError, the caller has nothing more to do. Otherwise, the
@@ -91,7 +87,7 @@ class Detour:
         await self._come_back()
         return value
 
-    async def _outside_turns(self, work: Awaitable[T]) -> T:
+    async def _outside_turns[T](self, work: Awaitable[T]) -> T:
         token = current_turns.set(None)
         self._branch.cancel_hook.on_cancel = self._reserve_place
         try:
@@ -181,7 +177,7 @@ class Detour:
 
     # --- in a replay ------------------------------------------------------------------------------
 
-    async def repeat(self, wait: Callable[[], Awaitable[T]], *, has_result: bool) -> T:
+    async def repeat[T](self, wait: Callable[[], Awaitable[T]], *, has_result: bool) -> T:
         """Awaits `wait` in place of the work, and reacts to cancellations as the work did.
 
         `has_result` says whether the work went on to finish in the earlier run.
@@ -229,7 +225,7 @@ class HookDetour(Detour):
             has_returned = self._return_name in self._conductor.run.history.ticks
             await self.repeat(self._wait_for_return, has_result=has_returned)
 
-    async def call(self, hooks: Awaitable[T]) -> T:
+    async def call[T](self, hooks: Awaitable[T]) -> T:
         """Awaits the hooks. If they don't wait, the branch keeps its turn."""
         conductor = self._conductor
         is_alone = conductor.has_no_order

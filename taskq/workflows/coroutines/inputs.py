@@ -8,8 +8,6 @@ which is higher than any result's, and so follow all stored inputs. (These are i
 `conductor.py`.)
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

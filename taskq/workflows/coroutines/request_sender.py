@@ -3,8 +3,6 @@
 The run's `exchange` decides what to send, and its conductor (`conductor.py`) decides when.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ may leave threads behind, so this module keeps the run or child from ending unti
 finished.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ asyncio keeps tasks and coroutines in sets, whose order depends on memory addres
 the same order in every run, so this module derives it from the order of creation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Coroutine

@@ -12,8 +12,6 @@ it. Any other source is named after the last step of its branch. Names do not de
 numbers, so they stay valid if a deploy moves code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections import Counter

@@ -4,8 +4,6 @@
 to wait for those steps.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -9,8 +9,6 @@ its task fails permanently.
 finds the interrupted step through the `__context__` of that TimeoutError.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shlex

@@ -4,8 +4,6 @@ Each waiting branch sleeps on a future called its *waiter*. The cluster numbers 
 results. The wait whose result has the lowest number ends first, in every run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable, Iterator

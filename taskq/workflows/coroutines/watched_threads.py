@@ -4,8 +4,6 @@ A timeout or a cancellation ends a coroutine at once, but not a thread that it h
 `asyncio.to_thread`. That thread could still charge a card after the workflow has sent the refund.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor

@@ -7,8 +7,6 @@ a `try` or `with` is mapped to its *handler*, which begins with PUSH_EXC_INFO. T
 to a *clean-up* block. The clean-up block is mapped to the next enclosing statement.
 """
 
-from __future__ import annotations
-
 import dis
 from collections import ChainMap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The exceptions that are raised in a workflow's code, and functions that trace their causes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from taskq.errors import TaskqError

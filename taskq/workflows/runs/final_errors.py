@@ -3,8 +3,6 @@
 Examples are the stored error of a step, and an invalid call of one of taskq's functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A workflow's code reaches the cluster, the clock and random ids only through a `
 code can run in a worker, in tests and in the simulator.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

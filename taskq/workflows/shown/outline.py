@@ -10,8 +10,6 @@ The list of rows is the *outline*, and each row is an *entry*. An entry may comb
 Long outlines can be abridged to the entries that need attention.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -8,8 +8,6 @@ Steps are given as `Entry` objects. `Entry.made` and `Entry.number` are the posi
 beginning and end among the workflow's events, or 0 if they have not happened.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ The values of entries may be hidden from a viewer, and any worker may have writt
 here raises an exception for an entry that it cannot read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads and formats the named values that a task has published, for the CLI and the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from taskq.errors import ErrorCode, RequestRefused

@@ -3,8 +3,6 @@
 Pydantic AI takes a second to import, so tests load it lazily through the fixture `ai`.
 """
 
-from __future__ import annotations
-
 import gc
 from functools import partial
 from types import ModuleType

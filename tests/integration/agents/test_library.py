@@ -1,7 +1,5 @@
 """The adapter keeps the contract of Pydantic AI: its suite for engines, its public names, types."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """An agent in real workers, on a real node."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Fixtures for an app in a temporary folder, with real worker processes and nodes."""
 
-from __future__ import annotations
-
 import importlib.util
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Writes users' programs to files, runs them, and observes their processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`taskq.App` and `taskq worker module:app` against a real node, as people use them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """What one run leaves behind, and what the next one finds."""
 
-from __future__ import annotations
-
 import signal
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An app that is dropped is closed by whoever collects it, without waiting for anything."""
 
-from __future__ import annotations
-
 import gc
 import threading
 

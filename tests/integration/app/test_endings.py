@@ -1,7 +1,5 @@
 """However a run ends: its task has an outcome, its slot is free, what it began is cleaned up."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A worker under limits and lanes, with a broker whose time the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

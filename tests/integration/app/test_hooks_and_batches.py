@@ -1,7 +1,5 @@
 """Hooks, carried variables, Sentry, soft limits and batches, in each executor."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

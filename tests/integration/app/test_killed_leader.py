@@ -1,7 +1,5 @@
 """An app and its worker on three nodes while the leader is killed: nothing is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from pathlib import Path

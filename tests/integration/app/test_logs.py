@@ -1,7 +1,5 @@
 """What a task logs arrives, and the worker says what became of each task."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

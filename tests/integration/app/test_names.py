@@ -1,7 +1,5 @@
 """A task has one name, and a worker finds it, however programs are started."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.app.lab import Lab

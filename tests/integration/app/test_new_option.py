@@ -1,7 +1,5 @@
 """CONTRIBUTING's recipe for an option of a task, followed in a copy of the sources."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A worker where `__main__` has no file and an event loop runs, as in the kernel of a notebook."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 import threading

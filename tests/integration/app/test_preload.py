@@ -1,7 +1,5 @@
 """A worker with `--preload` imports the app once, and forks its pool processes on demand."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

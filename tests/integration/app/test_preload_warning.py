@@ -1,7 +1,5 @@
 """A worker with `--preload` warns once of what the fork breaks, and of nothing else."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

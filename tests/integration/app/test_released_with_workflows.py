@@ -1,7 +1,5 @@
 """The clients and workers of the released versions beside a suspended workflow."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from uuid import UUID
 

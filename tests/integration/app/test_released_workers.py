@@ -1,7 +1,5 @@
 """Typed arguments and new options in a deploy during which the released version still runs."""
 
-from __future__ import annotations
-
 import runpy
 from collections.abc import Iterator
 from contextlib import closing

@@ -3,8 +3,6 @@
 The app is encrypted. Its tasks append their effects to the file `effects`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A run that is killed leaves its printed text in the log, and its arguments with the hooks."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """pyright, which editors run, knows the keywords and types of the options in every place."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

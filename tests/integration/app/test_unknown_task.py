@@ -1,7 +1,5 @@
 """Tasks of a new version meet workers of the old one, which come and go, and so does the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tasks with `at_most_once` on real nodes and workers, judged by the effects of their runs."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import signal

@@ -1,7 +1,5 @@
 """What connections make a node hold is bounded by its configuration, however many there are."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

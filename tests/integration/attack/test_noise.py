@@ -1,8 +1,6 @@
 """Noise, requests without sense, clients that behave as nobody should: the node serves on, without
 a traceback in its log."""
 
-from __future__ import annotations
-
 import random
 import socket
 from collections.abc import Iterator

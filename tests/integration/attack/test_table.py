@@ -1,7 +1,5 @@
 """Every row of the table of attacks, for seconds: nobody gets in, and nothing is worse after."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

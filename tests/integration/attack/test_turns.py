@@ -1,7 +1,5 @@
 """Nobody keeps the loop: what many wait for, or one asks for a thousandfold, is done in turns."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

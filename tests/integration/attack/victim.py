@@ -1,7 +1,5 @@
 """Runs a real node for security tests, and observes its memory, open files, log and tasks."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Sets up a node with tasks in several states, and makes a backup of it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A real S3 server on loopback, and a relay in front of it that stalls or breaks a transfer."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """`taskq backup bootstrap` beside real nodes: a backup is restored only where no cluster exists."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

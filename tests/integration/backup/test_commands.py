@@ -1,7 +1,5 @@
 """`taskq backup` in this process, with a state in the place of a node, and folders as stores."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

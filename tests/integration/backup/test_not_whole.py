@@ -1,7 +1,5 @@
 """A state in which something is missing is taken in by nobody, and no cluster goes on from it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

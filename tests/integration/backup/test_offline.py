@@ -1,7 +1,5 @@
 """Folders that are made of a backup, or left alone: what they hold; none ever opens by halves."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

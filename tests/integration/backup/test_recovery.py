@@ -1,7 +1,5 @@
 """Most of a cluster is lost for good, under load: one survivor goes on, and it grows again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Backups of a real node in a real S3 server, also when one of the three is killed half-way."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

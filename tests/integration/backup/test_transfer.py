@@ -1,7 +1,5 @@
 """Backups from real nodes: from any of them, while leaders change and nodes die."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

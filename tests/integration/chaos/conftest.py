@@ -1,7 +1,5 @@
 """Provides simulated hosts for the tests of network faults."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

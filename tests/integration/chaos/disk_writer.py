@@ -1,7 +1,5 @@
 """Runs small programs that write to a simulated disk, and are killed as if by a power cut."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

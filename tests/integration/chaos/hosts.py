@@ -1,7 +1,5 @@
 """Exchanges messages between simulated hosts, and records when and how they arrive."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """A campaign as anybody runs it: its lines, its report, its end by Ctrl-C, what it finds out."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

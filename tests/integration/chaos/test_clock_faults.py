@@ -1,7 +1,5 @@
 """Clocks that are wrong are wrong as asked, in a program and in a node; all else goes on."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

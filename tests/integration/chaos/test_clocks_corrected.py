@@ -1,7 +1,5 @@
 """All clocks are wrong, are believed, and are corrected: nothing is lost, and dates are kept."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 """A small volume is filled through each feature. After a deletion the node accepts submits again,
 by itself and with the default interval of compactions."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """A node on a file system of its own that is really full, and then is not."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """A real node on a disk that loses power: what was acknowledged stays."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A power cut loses exactly what was not synced: bytes, sizes and names."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

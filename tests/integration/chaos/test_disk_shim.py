@@ -1,7 +1,5 @@
 """A disk that is slow, full or broken, as a program on it sees it."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

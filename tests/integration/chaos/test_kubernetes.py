@@ -1,7 +1,5 @@
 """The parts of `make kubernetes` that need no Kubernetes: what it measures, reports and refuses."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster on hosts of its own keeps its promises: partitions, bad links, clocks that jump."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """What is done to the ways between hosts is really done: measured by programs on those hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

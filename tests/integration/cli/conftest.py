@@ -1,7 +1,5 @@
 """Fixtures that run the command line in subprocesses, against a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

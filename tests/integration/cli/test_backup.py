@@ -1,7 +1,5 @@
 """`taskq backup` and the offline commands as an operator types them: documents, files, refusals."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

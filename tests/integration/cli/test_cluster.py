@@ -1,7 +1,5 @@
 """`taskq up --nodes 3` and `taskq cluster` with real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

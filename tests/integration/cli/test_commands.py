@@ -1,8 +1,6 @@
 """Every command against one cluster of three nodes: what it prints, with `--json` as the page has
 it, and what it does while the node that leads is killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

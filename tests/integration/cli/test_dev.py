@@ -1,7 +1,5 @@
 """`taskq dev` and its reloading worker, in real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

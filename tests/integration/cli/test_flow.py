@@ -1,7 +1,5 @@
 """Submit, work, look, cancel: every command against a real node."""
 
-from __future__ import annotations
-
 import json
 import signal
 import uuid

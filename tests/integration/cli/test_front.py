@@ -1,7 +1,5 @@
 """`taskq demo` and `taskq up`: they start everything, and leave nothing behind."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -32,7 +32,6 @@ NODE = options(LOCAL | {"broker.port": 0})
 @pytest.mark.parametrize(
     ("module", "command", "code"),
     [
-        ("__future__", ["-m", "cluster", *NODE], 0),
         ("signal", ["-m", "cluster", *NODE], 0),
         ("msgpack", ["-c", "import taskq, time; time.sleep(100)"], -signal.SIGINT),
         ("click", ["-m", "taskq.cli", "broker", *NODE], -signal.SIGINT),

@@ -1,7 +1,5 @@
 """`taskq top`, `workers`, `dead show` and completion against a real node."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

@@ -1,7 +1,5 @@
 """`taskq cluster status` beside a change of the members, with real nodes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

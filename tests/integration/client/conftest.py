@@ -1,7 +1,5 @@
 """Fixtures for the tests of the client library."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.client.calls import joining

@@ -5,8 +5,6 @@ node can refuse it, delay or omit the reply, send garbage, or execute it and the
 connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

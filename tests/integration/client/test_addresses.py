@@ -1,7 +1,5 @@
 """Several nodes: which one the client talks to, and how it gets away from a bad one."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """The blocking face: threads, forks, Ctrl-C, interpreters. Programs of their own where needed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

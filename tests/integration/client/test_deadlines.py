@@ -1,7 +1,5 @@
 """Deadlines, cancelling, flow control: what a caller may rely on while a node is slow."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import warnings

@@ -1,7 +1,5 @@
 """A busy blocking client sends in the caller's thread, and leaves all trouble to its link."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

@@ -1,7 +1,5 @@
 """Every snippet of docs/guides/client.md and its reference runs as it stands."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

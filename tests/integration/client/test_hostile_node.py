@@ -1,7 +1,5 @@
 """What a broken or hostile node can do to a client: cost it a connection, and little memory."""
 
-from __future__ import annotations
-
 import os
 import struct
 import tracemalloc

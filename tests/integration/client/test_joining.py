@@ -1,7 +1,5 @@
 """Single calls that wait side by side share a request, and each ends as it would alone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """How the client finds the leader, follows it, and gets away from one that is gone or hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

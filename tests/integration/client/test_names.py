@@ -1,7 +1,5 @@
 """Host names: silent addresses beside others, invalid names, programs that end."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A client knows its cluster again, whatever answers at its addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

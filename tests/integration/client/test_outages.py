@@ -1,7 +1,5 @@
 """Long outages, and errors that nobody foresaw: whoever waits for an answer gets one."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

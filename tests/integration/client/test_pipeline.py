@@ -1,7 +1,5 @@
 """Submits that return at once: order, bounds, errors, and all else that may happen in the block."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor

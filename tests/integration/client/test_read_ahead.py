@@ -1,7 +1,5 @@
 """Results of a pipeline that are collected in order come in batches."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from unittest.mock import Mock, patch

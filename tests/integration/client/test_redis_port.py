@@ -1,7 +1,5 @@
 """A client that meets a Redis, which has the same default port, or the port of the page."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

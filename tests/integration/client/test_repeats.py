@@ -1,7 +1,5 @@
 """What the client repeats, and what it says when it cannot know."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

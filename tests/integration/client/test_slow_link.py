@@ -1,7 +1,5 @@
 """A large value on a slow link holds up neither a worker's heartbeats nor its own delivery."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

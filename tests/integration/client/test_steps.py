@@ -1,7 +1,5 @@
 """`client.steps` with a real node, whose workflows survive a backup and its restore."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from uuid import UUID

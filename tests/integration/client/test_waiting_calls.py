@@ -1,7 +1,5 @@
 """Calls that are under way follow a new leader, whatever their own node says or does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

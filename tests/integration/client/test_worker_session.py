@@ -1,7 +1,5 @@
 """A worker's side: numbers of claims, outcomes, pushes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

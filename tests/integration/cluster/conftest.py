@@ -1,7 +1,5 @@
 """Provides a cluster of three real node processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

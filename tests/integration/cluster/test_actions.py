@@ -1,8 +1,6 @@
 """An operator on three real nodes: acts through a follower while the leader dies, and stops workers
 of this version and of the last."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -4,8 +4,6 @@ The nodes are real ones. Their logs have been cut, so that a member with an empt
 state of another one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

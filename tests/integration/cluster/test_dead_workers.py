@@ -2,8 +2,6 @@
 
 When it dies, its task comes back as soon as before."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """The longer experiments in small: full load, and a follower that comes back by a snapshot."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Three real processes under load, struck in every way: nothing is lost, and service comes back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from pathlib import Path

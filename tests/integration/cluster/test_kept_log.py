@@ -1,7 +1,5 @@
 """A member that is far behind: what the others keep for it, and what they say about it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

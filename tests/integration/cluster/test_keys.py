@@ -1,7 +1,5 @@
 """API keys on three nodes: limits behind nodes that do not lead, revocation, the audit log."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

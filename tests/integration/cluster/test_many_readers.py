@@ -1,7 +1,5 @@
 """One client follows more results, streams and keys than fit on a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import AsyncIterator, Awaitable, Callable

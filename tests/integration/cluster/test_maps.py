@@ -1,7 +1,5 @@
 """Maps on three nodes, through the clients."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

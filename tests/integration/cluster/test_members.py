@@ -1,8 +1,6 @@
 """Members of real clusters under load: from one to three to five and back, the leader among those
 that leave; what is refused; and what becomes of a node that was removed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Who does not belong to a cluster: hostile bytes, another secret, folders of somebody else."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle  # noqa: TID251  # thrown at every port, to show that nothing unpickles it

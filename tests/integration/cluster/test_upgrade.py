@@ -4,8 +4,6 @@ The later version is made by `tests/builds/tomorrow.py`. Everything is seen from
 load heard is judged as in a campaign, and the states on the disks must be the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Real nodes of each released version are rolled to this one under load, back, and forth again."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -2,8 +2,6 @@
 
 The client repeats nothing: the next leader answers both on the same connection."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ The rule: all who can be asked are asked, the cause is named once, and nobody is
 data while anything else may help.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The two builds: which one a process gets, that they write the same bytes, and what they cost."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A node says which build it runs: in its log, in `taskq cluster status` and in its metrics."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

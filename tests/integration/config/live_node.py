@@ -3,8 +3,6 @@
 Tests can reach it through a client, a raw connection or its monitoring port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A webhook receiver on loopback, whose responses the test controls."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

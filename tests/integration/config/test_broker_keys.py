@@ -1,7 +1,5 @@
 """The group `broker`, key by key: what changes at the port when it is changed."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """No key without a test: the modules beside this one show, key by key, that a change acts."""
 
-from __future__ import annotations
-
 import importlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The groups `api`, `auth` and `monitoring`: what is served."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

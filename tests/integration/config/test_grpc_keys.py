@@ -1,7 +1,5 @@
 """The keys of the gRPC port in the group `api`."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How long a node may make no progress before it is not alive."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

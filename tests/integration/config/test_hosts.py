@@ -1,7 +1,5 @@
 """Where a node listens: `::` is every address of the machine, by IPv6 and by IPv4."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

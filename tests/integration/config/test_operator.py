@@ -3,8 +3,6 @@
 Everything that is said here is said without a traceback (`outcome` looks).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

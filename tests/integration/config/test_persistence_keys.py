@@ -1,7 +1,5 @@
 """The group `persistence`, key by key: what is on disk, for how long, and what is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -3,8 +3,6 @@
 `raft.snapshot_interval_secs` acts on the disk of every node: see the tests of `persistence`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The keys of the REST port: where it is, whom it takes, and its limits."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Webhooks from real nodes to a test receiver, checked as docs/guides/webhooks.md says."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl

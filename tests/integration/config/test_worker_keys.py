@@ -1,7 +1,5 @@
 """The group `worker`: `taskq worker` as a process of its own, told by the environment."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

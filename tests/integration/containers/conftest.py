@@ -1,7 +1,5 @@
 """Provides the container engine and the image. Without an engine, the tests are skipped."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Callable, Iterator

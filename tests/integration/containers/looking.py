@@ -1,7 +1,5 @@
 """Reads the output, logs, address and status of a container."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Three containers are a cluster: struck under load they lose nothing, and service comes back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

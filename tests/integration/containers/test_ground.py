@@ -1,7 +1,5 @@
 """The ground of containers: members as they are to be, at fixed addresses, and nothing is left."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The image: what is in it, who it runs as, and how it takes signals as the first process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """docs/operations/containers.md from its first command to its last, with the real compose file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

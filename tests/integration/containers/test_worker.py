@@ -1,7 +1,5 @@
 """A worker in a container: runs the tasks of an app that is mounted, and ends what it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

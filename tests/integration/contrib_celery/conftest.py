@@ -1,7 +1,5 @@
 """Fixtures for Celery. The tests of a file share one node, and each has its own name prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

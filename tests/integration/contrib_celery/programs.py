@@ -1,7 +1,5 @@
 """Runs Celery's commands as subprocesses, and creates an app that communicates with them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Which acknowledgements a worker holds, and until when. The test plays the worker."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

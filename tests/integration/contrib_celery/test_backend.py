@@ -1,7 +1,5 @@
 """The result backend. The test plays the workers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

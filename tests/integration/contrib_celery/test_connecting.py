@@ -1,7 +1,5 @@
 """How long a task waits to connect: long on its app's connections, and as it says on its own."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor

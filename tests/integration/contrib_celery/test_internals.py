@@ -1,7 +1,5 @@
 """What the package needs of Celery beyond its public interface."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -5,8 +5,6 @@
 RabbitMQ 4.2.5 passes all of them.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A Celery program on real workers and nodes, with nothing changed but its two URLs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

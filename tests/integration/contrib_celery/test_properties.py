@@ -1,7 +1,5 @@
 """Properties of queues where taskq differs from RabbitMQ, or where a process is killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

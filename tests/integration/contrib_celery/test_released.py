@@ -1,7 +1,5 @@
 """Programs of version 0.2.0 and of today in one cluster."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A queue that was declared costs a send nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

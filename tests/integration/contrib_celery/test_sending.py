@@ -1,7 +1,5 @@
 """`delay()` either stores its task or raises, and raises as soon as the settings say."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable, Iterator

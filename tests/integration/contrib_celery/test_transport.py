@@ -1,7 +1,5 @@
 """The transport through kombu's own classes."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

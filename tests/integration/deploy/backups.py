@@ -1,7 +1,5 @@
 """Checks the files that the nightly backup script creates, for any kind of deployment."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Renders each Kustomize overlay once. Without a suitable kubectl, the tests are skipped."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.deploy.rendering import Objects, no_kubectl, overlays, render

@@ -1,7 +1,5 @@
 """Prepares a copy of the manifests with certificates and keys, as an operator would."""
 
-from __future__ import annotations
-
 import base64
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Runs every query of the manifests against a Prometheus that watches a cluster under load."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

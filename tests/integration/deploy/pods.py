@@ -1,7 +1,5 @@
 """Derives a container's environment variables and files from a rendered pod template."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

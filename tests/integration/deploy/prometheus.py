@@ -1,7 +1,5 @@
 """Runs a local Prometheus server that scrapes the nodes every second."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

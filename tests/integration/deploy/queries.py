@@ -1,7 +1,5 @@
 """Extracts the Prometheus queries of all alerts, panels and autoscalers from the manifests."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

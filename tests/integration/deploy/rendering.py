@@ -1,7 +1,5 @@
 """Renders an overlay with `kubectl kustomize`, and returns its objects."""
 
-from __future__ import annotations
-
 import base64
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The guard's program, against a monitoring port."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import ssl

@@ -1,7 +1,5 @@
 """What is rendered: valid for many versions of Kubernetes, closed in, and of one piece."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 from typing import Any

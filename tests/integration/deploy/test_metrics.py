@@ -1,7 +1,5 @@
 """Every metric that an alert, a panel or an autoscaler asks for is told by a running node."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The steps of an operator: what production trusts is what the operator has made."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The dashboard on a cluster at work: a real Prometheus answers every query of every panel."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

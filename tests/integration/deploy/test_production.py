@@ -1,7 +1,5 @@
 """The production overlay, and what operators change in a copy of it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import textwrap

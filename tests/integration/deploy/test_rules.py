@@ -1,7 +1,5 @@
 """Alerts: promtool takes the rules, and they fire when they should. Queries are Prometheus' own."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Units for machines without Kubernetes: well formed, closed in, settings that nodes take."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

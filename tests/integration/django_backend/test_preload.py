@@ -1,7 +1,5 @@
 """`manage.py taskq_worker --preload` shares no connection of Django's between its processes."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

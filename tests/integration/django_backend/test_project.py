@@ -4,8 +4,6 @@ Django's settings are global, so the project has processes of its own. DJANGO_PY
 interpreter for them, for example one with Django 6; it needs taskq and pytest.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Provides a simulated reader, who follows a page of the documentation in an empty folder."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

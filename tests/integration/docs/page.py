@@ -14,8 +14,6 @@ vary between runs, such as ids, addresses and the leader, are captured where the
 must then stay the same and distinct, and are substituted into later commands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs an interactive bash on a pseudo-terminal, for testing the documentation's commands."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The pages on backups, a lost quorum and the nodes' secret, followed by an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

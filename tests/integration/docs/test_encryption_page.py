@@ -1,7 +1,5 @@
 """docs/guides/encryption.md, followed by a reader who has a broker and `TASKQ_URL`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Recipes that the FAQ and the reference describe in words, and that no guide demonstrates."""
 
-from __future__ import annotations
-
 import functools
 import threading
 import uuid

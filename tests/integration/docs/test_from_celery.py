@@ -1,7 +1,5 @@
 """docs/guides/from-celery.md: both programs, each with its own kind of worker, on one node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

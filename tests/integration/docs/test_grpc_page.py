@@ -1,7 +1,5 @@
 """docs/guides/grpc.md and its reference, followed by a reader in an empty folder."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 

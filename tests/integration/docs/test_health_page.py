@@ -1,7 +1,5 @@
 """The page on probes, followed step by step by an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

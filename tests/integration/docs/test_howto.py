@@ -3,8 +3,6 @@
 docs/guides/howto/testing.md needs no broker: tests/integration/testing/test_page.py.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

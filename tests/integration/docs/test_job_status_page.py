@@ -3,8 +3,6 @@
 `test_howto.py` follows the page's commands on a real node.
 """
 
-from __future__ import annotations
-
 import re
 import time
 import uuid

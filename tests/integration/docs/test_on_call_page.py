@@ -1,7 +1,5 @@
 """docs/operations/on-call.md, followed by a reader who has a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """docs/operations/workflows.md, followed by a reader in an empty folder."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """docs/guides/outbox.md and its reference, followed by a reader in an empty folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

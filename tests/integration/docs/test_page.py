@@ -1,7 +1,5 @@
 """The reader of pages notices what is wrong with one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The paragraph before a block names its machine, and the file if the block is one
 kinds `sh` and `text` install software, create users or ask the system, and are not run.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

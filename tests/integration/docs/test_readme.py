@@ -1,7 +1,5 @@
 """README.md: its program, run in an empty folder; its form; the links of all pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """docs/guides/rest.md and its reference, followed by a reader in an empty folder."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

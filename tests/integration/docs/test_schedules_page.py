@@ -1,7 +1,5 @@
 """docs/guides/schedules.md and its reference, followed by a reader who has a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

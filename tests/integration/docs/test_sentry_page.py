@@ -1,7 +1,5 @@
 """The section on Sentry in docs/guides/howto/logging.md, with its SDK and a server for events."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import threading

@@ -1,7 +1,5 @@
 """docs/guides/howto/services.md: its commands, stopped as by systemd or a Procfile's platform."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """docs/guides/telemetry.md, followed by a reader who has a broker, in an empty folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

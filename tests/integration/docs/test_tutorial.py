@@ -4,8 +4,6 @@ Nothing is fetched. `python3 -m venv` leaves pip out, which takes longer than al
 ours, and what the wheel needs is there already, as if it had been installed before.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The upgrade guides, followed with a cluster, a worker and a program of the earlier release."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """docs/guides/webhooks.md, followed by a reader in an empty folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

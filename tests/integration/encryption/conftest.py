@@ -1,7 +1,5 @@
 """Fixtures for apps with encryption keys, on the in-memory broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

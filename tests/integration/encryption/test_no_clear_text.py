@@ -1,8 +1,6 @@
 """Marked text goes through real nodes in every way that a value can. With encryption it is found
 nowhere; without, each mark is found."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """What `restart` keeps, and which keys a workflow needs after it."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """Encrypted tasks: keys, refusals, rotation, and what errors say."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import json

@@ -1,7 +1,5 @@
 """Encrypted workflows and graphs: rotation, redrive, and values in the wrong place."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

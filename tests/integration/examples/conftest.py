@@ -1,7 +1,5 @@
 """Fixtures that copy an example's folder, and run the commands of its README."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """examples/chat in a browser, on three nodes, through a reload and killed processes."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """examples/curl_worker: a worker of a few lines of shell, against a real node."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -1,7 +1,5 @@
 """examples/django_signup, with Django's own server."""
 
-from __future__ import annotations
-
 import json
 import re
 

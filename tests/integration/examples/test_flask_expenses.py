@@ -1,7 +1,5 @@
 """examples/flask_expenses, with Flask's own server."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

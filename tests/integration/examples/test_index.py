@@ -1,7 +1,5 @@
 """examples/README.md names every example, and each of them is run by a test."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """examples/map_reduce on three nodes, through killed workers and a killed leader."""
 
-from __future__ import annotations
-
 import json
 import os
 import runpy

@@ -1,7 +1,5 @@
 """examples/nodejs: a client that was written from docs/reference/protocol/, against real nodes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

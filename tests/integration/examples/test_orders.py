@@ -1,7 +1,5 @@
 """examples/orders on three nodes, through killed workers and a killed leader: each effect once."""
 
-from __future__ import annotations
-
 import runpy
 import sqlite3
 import sys

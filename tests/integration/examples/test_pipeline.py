@@ -1,7 +1,5 @@
 """examples/pipeline on three nodes, whose leader is killed while it runs: the total is the same."""
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import sysconfig

@@ -1,7 +1,5 @@
 """examples/plain_client: the words of real texts, one of them larger than a payload may be."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

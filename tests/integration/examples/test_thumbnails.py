@@ -1,7 +1,5 @@
 """examples/thumbnails on pictures of several kinds, two of which are broken."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """examples/web: a real uvicorn, broker and worker, and what HTTP clients see of them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A node that serves gRPC, and clients generated from `taskq.proto` alone."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterator, Mapping

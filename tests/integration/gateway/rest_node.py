@@ -1,7 +1,5 @@
 """Starts a real node with its gateway, and provides a client for its REST port."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path

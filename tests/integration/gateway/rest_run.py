@@ -1,7 +1,5 @@
 """A task, and a worker that runs it over REST."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """For the node a client of REST is that client: its key, its address, its certificate."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor, wait
 from hashlib import sha256
 from pathlib import Path

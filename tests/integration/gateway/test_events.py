@@ -1,7 +1,5 @@
 """Server-sent events of a queue and of a task, and how a reader goes on elsewhere."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Terms, limits, blocks, schedules and maps over REST, and what the metrics say of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote

@@ -5,8 +5,6 @@ get one that is there, so that they reach the state of the cluster. With FUZZ_SH
 gets only a few requests. The document of an app's functions is tried in the same way.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

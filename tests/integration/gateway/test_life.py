@@ -1,7 +1,5 @@
 """The gateway lives as long as its node: started, started again, ended."""
 
-from __future__ import annotations
-
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """CONTRIBUTING's recipe for a command on the wire, followed in a copy of the sources."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """REST and the page behind real nginx, configured as the manual says; and keys that change."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """REST against a real node, as clients in any language use it."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Slow, broken and greedy clients of the REST port: they end soon, and others are served."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

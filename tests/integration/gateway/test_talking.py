@@ -1,7 +1,5 @@
 """Starting, asking and values on three nodes with keys: on the wire, over REST and over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

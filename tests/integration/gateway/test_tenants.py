@@ -1,7 +1,5 @@
 """Clients of one gateway do not stop each other, and neither does a gateway that freezes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """`taskq up` serves REST on every node, also while the leader is killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

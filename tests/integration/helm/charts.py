@@ -1,7 +1,5 @@
 """Renders the Helm chart with `helm template`, and returns its objects."""
 
-from __future__ import annotations
-
 import functools
 import json
 import shutil

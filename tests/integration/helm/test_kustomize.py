@@ -1,7 +1,5 @@
 """The chart and the kustomize files describe the same cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import Any

@@ -1,7 +1,5 @@
 """The alerts, panels and triggers of a release see only its own nodes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

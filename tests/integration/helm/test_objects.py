@@ -1,7 +1,5 @@
 """What the chart renders is valid and closed in, under any name."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any

@@ -4,8 +4,6 @@ The schemas are the pydantic models that cloudcoil generates from the CRDs. No o
 them, so they get an environment of their own.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

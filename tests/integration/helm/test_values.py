@@ -1,7 +1,5 @@
 """Wrong values are refused by name, and right ones reach the nodes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

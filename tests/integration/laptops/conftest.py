@@ -1,7 +1,5 @@
 """Provides `laptop`, which runs commands on an imitation of another system, or on Linux itself."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

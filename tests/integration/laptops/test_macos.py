@@ -1,7 +1,5 @@
 """A node on a system without abstract Unix sockets serves everything but gRPC."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

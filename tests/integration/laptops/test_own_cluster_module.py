@@ -1,7 +1,5 @@
 """A user's module called `cluster` does not hide the node's package, and stays the app's own."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

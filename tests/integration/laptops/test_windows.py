@@ -1,7 +1,5 @@
 """On Windows, `taskq dev` serves a broker in memory, and commands that need a node refuse."""
 
-from __future__ import annotations
-
 import os
 import signal
 

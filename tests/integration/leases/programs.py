@@ -7,8 +7,6 @@ that is asked to stop closes its connection. Each program runs two tasks at once
 KIND, and handles SIGTERM in its own way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The situations of docs/internals/leases.md on real nodes, for all four holders at once."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

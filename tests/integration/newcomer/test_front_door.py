@@ -3,8 +3,6 @@
 The set-up itself needs the network and a minute: `.ci/run` in a fresh clone is its test.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

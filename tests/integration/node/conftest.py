@@ -1,7 +1,5 @@
 """Provides data folders that real nodes have filled. Each is created once per test module."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs a node that reads its free disk space from the file named in FREE_BYTES."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

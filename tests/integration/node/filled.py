@@ -4,8 +4,6 @@ The node runs twice. The first run leaves LevelDB tables, and the second leaves 
 with many records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

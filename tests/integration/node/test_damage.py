@@ -3,8 +3,6 @@
 One damage of each kind: `tests/integration/storage` tries all of them on the stores themselves.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The data folder goes away while a node runs: nothing more is acknowledged."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

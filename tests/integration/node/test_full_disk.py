@@ -1,7 +1,5 @@
 """A real node whose disk is full, nearly or really: what grows is refused, what drains goes on."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

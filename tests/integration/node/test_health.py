@@ -1,7 +1,5 @@
 """Probes of real nodes: while they start, with a full disk, a disk that hangs, without a quorum."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

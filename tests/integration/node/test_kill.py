@@ -1,7 +1,5 @@
 """A node killed with SIGKILL, again and again, with requests under way: nothing is lost."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

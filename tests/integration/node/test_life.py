@@ -1,7 +1,5 @@
 """Starts and stops of a real node: alone on its folder, on its port, quickly, with nothing lost."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

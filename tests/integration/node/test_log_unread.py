@@ -1,7 +1,5 @@
 """Whatever becomes of its log, a node serves on, answers probes, and stops when it is asked to."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

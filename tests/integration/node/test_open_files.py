@@ -1,7 +1,5 @@
 """File descriptors: clients never take those that the disk needs, and a want of them passes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """Signals during a node's start: SIGHUP never ends it, SIGTERM is a stop that ends with 0."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

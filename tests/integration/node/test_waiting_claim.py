@@ -1,7 +1,5 @@
 """A claim that waits gets a new task in the log entry of its submit."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fixtures for databases with an outbox table, and for an app on the in-memory broker."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator

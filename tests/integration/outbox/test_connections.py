@@ -1,7 +1,5 @@
 """Connections as applications have them: wrapped, configured, inside listeners, not awaited."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sqlite3

@@ -1,7 +1,5 @@
 """Each commit makes one task and no rollback makes any, whatever is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """The connections of each library, their commits, and the table that each one makes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

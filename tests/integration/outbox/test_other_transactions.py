@@ -1,7 +1,5 @@
 """The outbox beside the application's other transactions: it neither disturbs nor misses them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

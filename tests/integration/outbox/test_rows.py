@@ -1,7 +1,5 @@
 """What becomes of rows: on the broker in memory, with SQLite and PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

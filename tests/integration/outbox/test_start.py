@@ -1,7 +1,5 @@
 """Rows of signals with `start=True`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """A woken workflow passes its earlier code again, and tells nothing of that twice."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

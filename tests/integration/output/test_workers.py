@@ -1,7 +1,5 @@
 """Runs that write, in real workers with each executor."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

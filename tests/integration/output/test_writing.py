@@ -1,7 +1,5 @@
 """What runs write, log and say of their progress, on a broker in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging

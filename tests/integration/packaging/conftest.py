@@ -4,8 +4,6 @@ Nothing is downloaded. The build uses the current environment's backend, and the
 copied from that environment.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,8 +1,6 @@
 """The base install: client, worker and command line in an environment without anything of a node,
 run from a folder that has a `cluster.py` of its own."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

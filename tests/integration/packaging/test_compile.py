@@ -1,7 +1,5 @@
 """`taskq compile` in an installation that has neither pip nor the tools for compiling."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

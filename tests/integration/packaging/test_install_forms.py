@@ -1,8 +1,6 @@
 """The forms in which pages and messages have taskq installed, given to pip, which looks at the
 sources, resolves what the extra needs and installs nothing. Nothing is fetched."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Wheel and sdist: what is in them, what they say, and that the index would take them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tarfile

@@ -1,7 +1,5 @@
 """`make release` for the pure wheel. It installs the dependencies from the package index."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

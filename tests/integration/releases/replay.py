@@ -5,8 +5,6 @@ workers, commands and scripts that they start use a virtual environment with the
 Each of these programs records where it imported `taskq` and `cluster` from.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The public names, signatures, commands, flags, settings, metrics and loggers of releases stay."""
 
-from __future__ import annotations
-
 import json
 import pickle  # noqa: TID251
 import re

@@ -7,8 +7,6 @@ If one fails here, mend the code. There are two exceptions: add a message for pe
 words to `REWORDED`, and a result that the release had wrong to `CORRECTED`.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

@@ -1,7 +1,5 @@
 """An environment that satisfied the last release satisfies the present code."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

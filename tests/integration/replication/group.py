@@ -1,7 +1,5 @@
 """A group of replicas on real folders and sockets in one process, without servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

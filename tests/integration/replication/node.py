@@ -1,7 +1,5 @@
 """Runs a replica on a real folder without a server, and injects disk failures on request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

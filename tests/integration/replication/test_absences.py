@@ -1,7 +1,5 @@
 """What members say of each other's absence: founding, restart and stop are no cause for alarm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """L2, L6: a failed write is survived by opening again; damage and bugs end the node."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

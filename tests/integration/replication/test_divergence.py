@@ -1,7 +1,5 @@
 """A14: a member whose state is not that of the others stops, and comes back without it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """P1: a replica killed at random moments, thirty times on one folder, loses nothing."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """A member of a group whose disk or life is hard: it heals from the others, and always stops."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator

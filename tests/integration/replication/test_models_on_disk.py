@@ -1,7 +1,5 @@
 """The models of journal and overlay once more, over real LevelDBs that are reopened at a crash."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

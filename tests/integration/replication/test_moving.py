@@ -1,7 +1,5 @@
 """Nodes move, and the name server does not know where to (A13)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

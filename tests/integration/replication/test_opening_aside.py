@@ -1,7 +1,5 @@
 """A folder takes seconds to be opened; the loop turns meanwhile, for probes, clients and links."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nodes that talk over loopback, and everybody who wants to get in between."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

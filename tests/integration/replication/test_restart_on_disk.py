@@ -1,7 +1,5 @@
 """A12 over real stores: logs as a repair or a restored backup leaves them."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

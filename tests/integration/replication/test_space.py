@@ -1,7 +1,5 @@
 """L7: space comes back to the disk."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

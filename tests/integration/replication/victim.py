@@ -6,8 +6,6 @@ submit, and `c <number>` for each acknowledged completion. It prints `written` o
 its state, and `shortened` once it has dropped entries from its log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

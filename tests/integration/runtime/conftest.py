@@ -1,7 +1,5 @@
 """Provides one node per test file, and runs client programs against it in subprocesses."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 It submits once at import, and once for each request. The queues' names begin with `QUEUE`.
 """
 
-from __future__ import annotations
-
 import os
 
 if os.environ.get("PATCH_FIRST"):

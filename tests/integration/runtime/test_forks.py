@@ -1,7 +1,5 @@
 """Forks that run none of Python's hooks, as those of a server that is written in C."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.slow

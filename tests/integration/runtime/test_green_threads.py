@@ -1,7 +1,5 @@
 """gevent and eventlet, whenever they patch the process."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.tls.files import Files

@@ -1,7 +1,5 @@
 """Programs whose tests patch `time.sleep` and `asyncio.sleep`: taskq never calls the mocks."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

@@ -1,7 +1,5 @@
 """A whole program with its worker. `.ci/pythons` runs this on every supported Python."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.slow

@@ -1,7 +1,5 @@
 """No call outlasts its deadline, whatever happens to the thread of the clients' loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

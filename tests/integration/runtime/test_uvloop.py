@@ -1,7 +1,5 @@
 """The asyncio client and the worker on uvloop, whose timers and transports are not asyncio's."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,8 +1,6 @@
 """Real web servers, each with `taskq.App` and with Celery: a submit while the program is loaded,
 and eight at once afterwards."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import signal

@@ -1,7 +1,5 @@
 """Deploys with real files, workers and a node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients and the command line, against the broker in memory."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Schedules on real nodes: killed leaders, a restored backup."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from pathlib import Path

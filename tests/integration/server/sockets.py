@@ -1,7 +1,5 @@
 """A server with real sockets on 127.0.0.1 over a replica in memory, and a plain client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

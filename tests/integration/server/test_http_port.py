@@ -1,7 +1,5 @@
 """The monitoring port over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

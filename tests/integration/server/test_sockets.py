@@ -1,7 +1,5 @@
 """The server over real sockets: pipelining, limits, slow and broken peers, many connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

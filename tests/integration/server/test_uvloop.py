@@ -1,7 +1,5 @@
 """What depends on the transport, on the loop that a node runs on where it installs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,8 +1,6 @@
 """Every build that is broken on purpose is caught; the unbroken one keeps its promises under the
 very same faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.sim import broken_members  # noqa: F401  # its builds are among all

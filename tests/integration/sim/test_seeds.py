@@ -1,7 +1,5 @@
 """Seeds of the whole simulation: kept promises, the same run twice, and what a run consists of."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A member that is slow at applying entries neither stops the cluster nor loses entries."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Random workflows end as a plain interpreter says, and each broken build of them is caught."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.sim.seed import WORKFLOWS, run_seed

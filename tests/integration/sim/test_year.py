@@ -1,7 +1,5 @@
 """Slow years: real clients and workers live through long outages. The long ones run in CI."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.sim.year import run_year

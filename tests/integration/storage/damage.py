@@ -1,7 +1,5 @@
 """Builds data folders with known contents, and damages them as a failing disk would."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

@@ -3,8 +3,6 @@
 Code that runs after the simulated crash, such as a `finally` block, can no longer change the disk.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

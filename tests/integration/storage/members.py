@@ -1,7 +1,5 @@
 """Builds a cluster member's data folder with known contents, and opens it as a node would."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

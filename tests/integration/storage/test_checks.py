@@ -1,7 +1,5 @@
 """Holes that no checksum shows: each check at opening, on a database that was made with one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whatever was deleted or overwritten, a database comes back to about the size of its records."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

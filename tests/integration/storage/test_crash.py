@@ -1,7 +1,5 @@
 """A writer killed in mid-write, and a disk that refuses to write: nothing acknowledged is lost."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Whose folder is it, and is anything in it missing: answered before anything is changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

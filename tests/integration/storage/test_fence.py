@@ -1,7 +1,5 @@
 """A key that is always there ends the batch records: opening walks nothing that was deleted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.storage.leveldb.batches import FENCE

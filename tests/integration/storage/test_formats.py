@@ -4,8 +4,6 @@ They are made by `python -m tests.formats.make`. A test that fails here because 
 wants a new version, feature level or format number, and what the old one wrote stays readable.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every damage to a log ends in all that was acknowledged, or in a refusal that changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

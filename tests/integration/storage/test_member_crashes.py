@@ -1,7 +1,5 @@
 """A member that dies anywhere in an opening, or in receiving a state, opens right the next time."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

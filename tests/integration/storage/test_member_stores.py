@@ -1,7 +1,5 @@
 """A member of a group opens whatever the disk left: the cases of `member_policy` on real files."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from collections.abc import Callable

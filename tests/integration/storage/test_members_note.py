@@ -1,7 +1,5 @@
 """L4: the newest set of members is known outside of the log before the log has it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 A failure prints its seed; the seed alone rebuilds the damage.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

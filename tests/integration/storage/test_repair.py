@@ -1,7 +1,5 @@
 """A repair keeps all that can be kept, says what it loses, and never loses anything unasked."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

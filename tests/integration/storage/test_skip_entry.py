@@ -1,7 +1,5 @@
 """An entry that stops the node at every start is left out by an explicit act; all else is there."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every damage to a state ends in an exact state, at worst an older one, or in a refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

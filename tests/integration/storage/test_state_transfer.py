@@ -1,7 +1,5 @@
 """A state leaves one node in chunks and becomes another's, exactly, or not at all."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Data that cannot be read is an error of every call that needs it, and never looks missing."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Callable, Iterator

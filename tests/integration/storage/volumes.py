@@ -1,7 +1,5 @@
 """Opens states with small volumes, and compares them with a dictionary."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Programs that use the client without an app, against the real machine in memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.errors import StaleToken

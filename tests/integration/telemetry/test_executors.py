@@ -1,8 +1,6 @@
 """What a function does belongs to the span of its run, in every executor. The app's module
 configures OpenTelemetry, and so does each pool process that loads it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

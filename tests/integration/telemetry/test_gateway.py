@@ -1,7 +1,5 @@
 """A `traceparent` that comes with a request goes on with the tasks that the request submits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

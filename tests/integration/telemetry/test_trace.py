@@ -1,7 +1,5 @@
 """One trace from an HTTP request to the outcome of its task, on three nodes whose leader dies."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """One trace covers a workflow."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The broker in memory through what needs threads, sockets, real time: blocking clients, urls."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

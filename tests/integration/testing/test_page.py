@@ -1,7 +1,5 @@
 """The snippets of docs/guides/howto/testing.md and its reference, as they are written there."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The broker that `taskq dev` serves on Windows follows the system's clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A queue says that its workers do not know a task."""
 
-from __future__ import annotations
-
 from taskq.commands import Nack
 from taskq.testing import Broker
 

@@ -1,7 +1,5 @@
 """Runs three node processes with TLS on every port. Tests can observe the traffic between them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Generates certificate files for tests, with the same code as `taskq certs init`."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Simulates the secrets of cert-manager, and the way a kubelet updates their volumes."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The port for clients with TLS: who gets in, who is told what, and what handshakes may cost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,8 +1,6 @@
 """Three nodes with TLS on every port: who works with them, who is kept out, and new certificates
 while they run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Three nodes and a worker with one Secret of cert-manager, which changes pod by pod."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -4,8 +4,6 @@ Use `work` and `tried` to test the outcome of a task. Use `start` and `cluster` 
 requests and their timing, or replies that a healthy cluster would never send.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The task functions for the worker tests. Pool processes also import them by name."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """An app as users write it, for workers of these tests."""
 
-from __future__ import annotations
-
 import os
 import threading
 

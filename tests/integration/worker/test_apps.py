@@ -1,7 +1,5 @@
 """Workers of an app: functions by name, in processes, threads and coroutines."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

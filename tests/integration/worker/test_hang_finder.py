@@ -1,7 +1,5 @@
 """What the worker concludes from the states of a real event loop and its thread pool."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

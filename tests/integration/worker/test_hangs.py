@@ -1,7 +1,5 @@
 """A task that hangs does not stop its worker for good."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

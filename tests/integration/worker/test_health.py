@@ -1,7 +1,5 @@
 """The health probes of a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

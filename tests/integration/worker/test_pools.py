@@ -1,7 +1,5 @@
 """What executors owe each task when its neighbours are long, crash, block or are cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Processes that a task forks are ended by SIGTERM, however soon it comes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A task that kills or blocks its worker takes no other task with it."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

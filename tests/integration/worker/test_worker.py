@@ -1,7 +1,5 @@
 """The worker with real processes, threads and coroutines, on the broker in memory or a script."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -3,8 +3,6 @@
 A test that uses the fixture `work` runs twice, the second time with replays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

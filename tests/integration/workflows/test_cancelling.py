@@ -1,7 +1,5 @@
 """A cancel never skips or overtakes an undo (W1), and never vanishes (W2)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

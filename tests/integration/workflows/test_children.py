@@ -2,8 +2,6 @@
 
 # ruff: noqa: PLW0108
 
-from __future__ import annotations
-
 import json
 import re
 from contextvars import ContextVar

@@ -2,8 +2,6 @@
 
 # ruff: noqa: PLW0108
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Workflows that wait for each other."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Workflows on real processes, through killed workers and leaders, a full cluster and a deploy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a run takes from the pages of a read, and what a worker keeps of it."""
 
-from __future__ import annotations
-
 from taskq.messages.steps import Step, StepPage
 from taskq.workflows.runs.records.history import Histories, History
 

@@ -1,7 +1,5 @@
 """Everything that a workflow stores or sends has one size limit: `result_size_max`."""
 
-from __future__ import annotations
-
 import pytest
 
 import taskq

@@ -1,7 +1,5 @@
 """A busy workflow answers a row of asks without a replay for each, in real workers."""
 
-from __future__ import annotations
-
 from contextvars import Context
 
 import pytest

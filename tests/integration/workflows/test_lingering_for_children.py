@@ -1,7 +1,5 @@
 """A workflow with many consecutive children waits for each in its worker, without a replay."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What signals cost workflows that restart, or that end and leave a backlog."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Workflows with the other options of a task."""
 
-from __future__ import annotations
-
 import pytest
 
 import taskq

@@ -1,7 +1,5 @@
 """Random async workflows: what a run has seen is the beginning of what every later run sees."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

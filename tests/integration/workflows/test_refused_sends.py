@@ -1,7 +1,5 @@
 """Sends and asks of workflows that are refused for now."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

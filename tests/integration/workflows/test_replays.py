@@ -1,7 +1,5 @@
 """A later run sees what an earlier one saw (W4), also after a deploy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Attempts belong to a step, and nothing waits for ever on a guess (W5)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -2,8 +2,6 @@
 
 # ruff: noqa: PLW0108, RET503
 
-from __future__ import annotations
-
 import itertools
 import sys
 from datetime import date

@@ -1,7 +1,5 @@
 """Every run of a workflow reads the same value, also with generated defaults and future dates."""
 
-from __future__ import annotations
-
 import enum
 import json
 import os

@@ -2,8 +2,6 @@
 
 # ruff: noqa: BLE001, DTZ001, PLW0108
 
-from __future__ import annotations
-
 import functools
 import sys
 import uuid

@@ -1,7 +1,5 @@
 """`until_end` wherever an app takes options."""
 
-from __future__ import annotations
-
 import pytest
 
 import taskq

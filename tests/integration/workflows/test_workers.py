@@ -1,7 +1,5 @@
 """Workflows in real workers, with each executor, on a real node."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

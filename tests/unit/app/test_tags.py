@@ -1,7 +1,5 @@
 """The tags that an app makes of its option and of the arguments of a call."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any
 from uuid import UUID

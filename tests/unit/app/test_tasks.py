@@ -1,7 +1,5 @@
 """Functions become tasks; what is submitted is what the call and the options say."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Unique keys and lanes, made of the arguments of a submit."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Creates small backups of fictitious clusters."""
 
-from __future__ import annotations
-
 from taskq.backup.file_format import BackupHead, BackupWriter
 from taskq.backup.series import name_for
 from taskq.backup.store import Store

@@ -1,7 +1,5 @@
 """A backup file: what comes back is what went in; whatever was changed or cut is found."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """Requests to S3 as botocore makes them, with scripted answers: those of unusual servers, too."""
 
-from __future__ import annotations
-
 import io
 import os
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Which backups of a folder are the newest, which are deleted, and what an argument means."""
 
-from __future__ import annotations
-
 import os
 
 import botocore.session  # noqa: F401  # its import opens a socket, which a unit test must not

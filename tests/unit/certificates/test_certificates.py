@@ -1,7 +1,5 @@
 """Making certificates, reading them, and refusing those that cannot be used, in words."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Callable

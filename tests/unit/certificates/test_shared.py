@@ -1,7 +1,5 @@
 """One certificate for all nodes, as cert-manager writes it: who counts as a node, and renewals."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

@@ -5,8 +5,6 @@ example, a lost task is also missing from the counts. A function returns False i
 suitable place.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import pairwise

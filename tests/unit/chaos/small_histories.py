@@ -1,7 +1,5 @@
 """Builds small histories of calls for testing the checkers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from chaos.history import OK, REFUSED, UNKNOWN, Call, Final, History

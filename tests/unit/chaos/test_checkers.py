@@ -1,7 +1,5 @@
 """Each checker lets a good history pass, and finds the one thing that is wrong in a bad one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

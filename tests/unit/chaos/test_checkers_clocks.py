@@ -1,7 +1,5 @@
 """Bounds of time: where clocks of nodes are wrong, and while nobody serves."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Only sure inversions count against the order within a queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

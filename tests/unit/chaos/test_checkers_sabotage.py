@@ -3,8 +3,6 @@
 `killed_node.jsonl.gz` was written by `chaos.live.kill` with seed 11.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The search for an order of one task's calls: against all orders there are, and by hand."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, permutations

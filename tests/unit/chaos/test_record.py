@@ -1,7 +1,5 @@
 """The page of results is what its files make, and the files are what runs wrote."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

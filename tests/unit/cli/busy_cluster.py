@@ -1,7 +1,5 @@
 """Sample status data of a busy cluster, for testing how the command line displays it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskq.cli.top.sample import Sample

@@ -5,8 +5,6 @@ several members, older versions, network failures, and values that only a damage
 would send.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

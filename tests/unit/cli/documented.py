@@ -4,8 +4,6 @@ Any page under `docs/` may have a section "## Documents", written as in
 `docs/reference/command-line.md`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

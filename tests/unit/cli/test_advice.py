@@ -1,7 +1,5 @@
 """Every command that a message or an alert tells people to run is accepted by the command line."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

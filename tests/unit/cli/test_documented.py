@@ -1,7 +1,5 @@
 """The page about the documents of `--json` names every command, and tells shapes apart."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

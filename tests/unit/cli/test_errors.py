@@ -1,7 +1,5 @@
 """How errors end a command: exit code, one sentence, and a document for programs."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

@@ -1,8 +1,6 @@
 """What every command has: `--json`, `TASKQ_URL` where it talks to a cluster, a help page; and that
 shells can complete all of it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """What a newcomer reads after naming an app wrongly, or one that cannot be imported."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A signal that comes at the worst moment: while an event loop is made or closed."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from typing import Any

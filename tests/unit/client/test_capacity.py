@@ -1,7 +1,5 @@
 """Submits that wait for room retry a sample at a time, and follow quickly once there is room."""
 
-from __future__ import annotations
-
 import asyncio
 
 from taskq.client.calls.batch import submit_all

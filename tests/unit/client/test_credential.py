@@ -1,7 +1,5 @@
 """Where a client's key comes from; that it is read anew, and shown nowhere."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 from taskq.client.calls.call import Call

@@ -1,7 +1,5 @@
 """A task in each of its forms: the names and values that were released."""
 
-from __future__ import annotations
-
 from cluster.gateway.page.rows import brief
 from cluster.gateway.page.task import attempt
 from cluster.gateway.rest.documents import write_reply

@@ -1,7 +1,5 @@
 """Pauses that double stay finite, however long an outage lasts."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.client.calls.call import doubled

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from uuid import RFC_4122, UUID
 
 import pytest

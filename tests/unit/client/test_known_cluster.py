@@ -1,7 +1,5 @@
 """Which cluster a client works with, whatever answers at its addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.client.network.address import Address

@@ -1,7 +1,5 @@
 """Every place that takes the options of a task has them from one table."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import inspect

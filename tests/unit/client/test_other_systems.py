@@ -1,7 +1,5 @@
 """What errors say where a system numbers them in its own way, and where a Python looks strictly."""
 
-from __future__ import annotations
-
 import datetime
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """`taskq/__init__.py` is the whole public interface; the blocking face has every method."""
 
-from __future__ import annotations
-
 import inspect
 
 import taskq

@@ -1,7 +1,5 @@
 """Code that may run in the process of a user's tests never uses the sleeps that tests patch."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import dataclasses
 import pickle  # noqa: TID251  # users pickle their specs
 from datetime import UTC, datetime, timedelta

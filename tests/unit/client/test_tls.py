@@ -1,7 +1,5 @@
 """Which files a client takes, and what TLS errors say."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import dataclasses
 from datetime import UTC, datetime
 from uuid import UUID

@@ -1,7 +1,5 @@
 """What the group `raft` means for the node: who the members are, and why they are trusted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

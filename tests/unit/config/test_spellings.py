@@ -1,7 +1,5 @@
 """Values as people write them: the key gets what was meant, or the mistake names the cause."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Files of the chart that repeat others are up to date."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 

@@ -1,7 +1,5 @@
 """The pages for operators say what the product says: messages, codes, commands, units."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

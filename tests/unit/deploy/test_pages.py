@@ -1,7 +1,5 @@
 """The pages on Kubernetes: what `make kubernetes` plays of them, and how it reads them."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

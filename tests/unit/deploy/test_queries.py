@@ -1,7 +1,5 @@
 """Which metrics a query is about."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.deploy.queries import Selector, runnable, selectors

@@ -1,7 +1,5 @@
 """What `make release` checks before it builds, and what it leaves in its folder."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

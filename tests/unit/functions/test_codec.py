@@ -1,7 +1,5 @@
 """What codecs carry comes back the same; what they cannot carry is named with its place."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """What a function may ask about its task."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from uuid import UUID

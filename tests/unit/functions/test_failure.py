@@ -1,7 +1,5 @@
 """The error text of a failed task: what happened first, the place last."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The payload convention, and what becomes of what a function returns or raises."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Arguments as people read them: the call, as far as there is room."""
 
-from __future__ import annotations
-
 import json
 
 import msgpack

@@ -1,7 +1,5 @@
 """Names of Python things, and what they stand for."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """gRPC, REST and OpenAPI treat a field by its kind, whatever its name or range suggests."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, NamedTuple
 
 import pytest

@@ -1,7 +1,5 @@
 """What is recorded of queues, with a loop whose time the test moves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

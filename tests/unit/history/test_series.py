@@ -1,7 +1,5 @@
 """The last hours as an answer and as a file."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.history.series import SLOT_COUNT, TOTAL, Point, Series, Slot, pack_slots, unpack_slots

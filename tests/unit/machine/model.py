@@ -7,8 +7,6 @@ Each method returns the expected reply, or only the error code for a refusal. Th
 predict the jitter of a retry, so `Task.due` is None until the test calls `settle`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

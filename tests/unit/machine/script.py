@@ -12,8 +12,6 @@ words. Durations look like `250ms` or `7d`, and sizes like `4KiB`.
   round's number. Only the output of the last round is shown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

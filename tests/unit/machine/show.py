@@ -1,7 +1,5 @@
 """Formats replies and state briefly for the test scripts, omitting default values."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

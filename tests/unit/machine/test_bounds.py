@@ -1,7 +1,5 @@
 """What one entry, one claim, one listing and one worker may cost."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

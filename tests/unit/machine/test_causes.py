@@ -1,7 +1,5 @@
 """Why tasks wait: what the scripts cannot say, which is how much one answer looks at."""
 
-from __future__ import annotations
-
 from taskq import commands
 from taskq.limits import EXPLAIN_COUNT_MAX
 from taskq.machine.live.worker import PAIR_COUNT_MAX, Serving

@@ -1,7 +1,5 @@
 """What a node reserves for the answer to a claim: enough, and not the whole backlog."""
 
-from __future__ import annotations
-
 from taskq.commands import SubmitTask
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry

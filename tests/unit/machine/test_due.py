@@ -1,7 +1,5 @@
 """The index of deadlines against a sorted list, rebuilt from what it stores at any moment."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """What failed: how errors are read, and how much one answer looks at."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq import commands

@@ -1,7 +1,5 @@
 """An outcome under a token that is not valid changes nothing: not one byte but the clocks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tasks by the beginning of their id."""
 
-from __future__ import annotations
-
 from taskq import commands
 from taskq.machine.machine import Machine
 from tests.unit.machine.test_bounds import CountingView, apply, fill

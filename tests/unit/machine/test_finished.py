@@ -1,7 +1,5 @@
 """Tasks that ended, against a list: any number of records read ahead, rebuilt at any moment."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The feature level: in the state, read by one gate, and entries beyond it change nothing."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ After each step: answers equal the model's, every task is what the model says, t
 and a second machine that was restarted meanwhile has the same bytes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

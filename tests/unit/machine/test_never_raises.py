@@ -5,8 +5,6 @@ Every reply is legal on the wire, and two nodes, one of them restarted at any mo
 Fields are drawn from the registry's kinds, so that a new message or field is covered by itself.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Windows of what is next against the sorted keys, of any size and rebuilt at any moment."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from hypothesis import example, given

@@ -1,7 +1,5 @@
 """Releases by workers that do not know the task, as far as the scripts cannot say it."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

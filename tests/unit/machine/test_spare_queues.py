@@ -1,7 +1,5 @@
 """Empty queues give way to new ones, and every node takes the same one."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Listings by state, queue and name: right after any changes, and at the cost of what they find."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from random import Random

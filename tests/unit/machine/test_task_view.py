@@ -1,7 +1,5 @@
 """The view of a task has each value in its own field: two that change places are seen here."""
 
-from __future__ import annotations
-
 from taskq import commands
 from taskq.machine.records.entry import encode_entry
 from taskq.results import Attempt, TaskState, TaskView

@@ -1,7 +1,5 @@
 """Each duty as a pure function of the machine and the two clocks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

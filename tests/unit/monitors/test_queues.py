@@ -1,7 +1,5 @@
 """The leader warns long before there are as many queues as there may be."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.monitors import duties

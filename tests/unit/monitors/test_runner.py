@@ -1,7 +1,5 @@
 """The runner: an epoch per term, one timer, nothing twice in flight, warnings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

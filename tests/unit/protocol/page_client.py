@@ -3,8 +3,6 @@
 It reads the message definitions from the page's tables, and imports nothing from the project.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass, field

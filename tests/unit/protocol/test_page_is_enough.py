@@ -43,7 +43,7 @@ def test_the_client_knows_nothing_but_the_page() -> None:
         if isinstance(node, (ast.Import, ast.ImportFrom))
         for name in ([node.module] if isinstance(node, ast.ImportFrom) else [node.names[0].name])
     ]
-    assert sorted(modules) == ["__future__", "dataclasses", "msgpack", "re", "struct", "typing"]
+    assert sorted(modules) == ["dataclasses", "msgpack", "re", "struct", "typing"]
 
 
 def test_submit_reply_refusal_and_push() -> None:

@@ -1,7 +1,5 @@
 """Generates valid, extreme and barely invalid wire values for every kind of field."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Provides test rigs for one node and for a group of nodes, and closes them after each test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Only completed writes survive a simulated crash. As in the real stores, log batc
 `plan_batch`, and a handle is unusable after a failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
 

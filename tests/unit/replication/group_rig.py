@@ -9,8 +9,6 @@ On one connection, messages arrive once and in order (rule A13 in `cluster/DESIG
 different connections can arrive in any order.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import permutations

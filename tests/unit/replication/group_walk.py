@@ -4,8 +4,6 @@ The seed also sets the frequency of each event. Some walks therefore have many c
 many broken links. A uniform mix would reach few of the interesting states.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ The test decides when disk writes finish:
     rig.propose(...)   rig.log.finish()   rig.state.finish()   rig.tick(0.25)   rig.crash()
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """L6: what grows is refused below the reserve, and taken again when there is room."""
 
-from __future__ import annotations
-
 from cluster.replication.disk_space import DiskSpace
 from taskq.errors import ErrorCode
 from tests.unit.replication.rig import Rig

@@ -1,7 +1,5 @@
 """Which answers of other nodes show that a cluster exists."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

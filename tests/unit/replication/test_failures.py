@@ -4,8 +4,6 @@ And crashes at every point of a round, drawn by hypothesis: every delivered answ
 the restart, nothing is delivered twice, nothing is invented.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest import mock

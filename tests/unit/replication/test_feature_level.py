@@ -1,7 +1,5 @@
 """The feature level is raised only when all members can run it, and at a cluster's founding."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

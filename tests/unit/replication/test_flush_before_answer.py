@@ -1,7 +1,5 @@
 """A2: nothing is delivered, applied, committed or written to the state before its flush."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What founding decided counts only when it is on disk."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

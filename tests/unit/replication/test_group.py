@@ -1,7 +1,5 @@
 """Scenarios of three nodes: changes of leader, links that flap, disks that take their time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """P1, P6: random walks of three and five nodes over crashes, lost disks, links and slow disks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

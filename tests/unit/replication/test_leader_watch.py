@@ -1,7 +1,5 @@
 """That nobody leads is said once it lasts, when something changes, and now and then (A8)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node tells the others of the members, and what of it is taken from whom (A10)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,8 +1,6 @@
 """A disk that had the name of a member before that was removed, and added with another one (A10):
 the others know the member by the flag that it was added with."""
 
-from __future__ import annotations
-
 import copy
 
 from structlog.testing import capture_logs

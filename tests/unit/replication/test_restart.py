@@ -1,7 +1,5 @@
 """A12: what a start makes of a log and a state, and that nothing goes back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A clean stop of a member: the others end what it proposed, and nothing else is waited for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

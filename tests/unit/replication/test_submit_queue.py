@@ -1,7 +1,5 @@
 """Under overload, the commands of workers go first, and producers still get their turn."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import NamedTuple
 

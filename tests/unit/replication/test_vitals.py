@@ -1,8 +1,6 @@
 """What real members of a group tell of themselves, judged as the probes do: only who is stuck is
 wedged, and nobody for want of a majority."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A leader with a wall clock that the test sets, and a follower that restarts before each entry."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the leader computes for schedules is bounded. Work is counted, not timed."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.cron import due_times

@@ -1,7 +1,5 @@
 """Schedules in code: the newest code counts, and each app and each key has its own."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

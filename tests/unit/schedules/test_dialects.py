@@ -1,7 +1,5 @@
 """Cron lines and durations as other tools write them: translated, explained, or warned of."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Cron through changes of the clock, against a person who watches that clock."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise

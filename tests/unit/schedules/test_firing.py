@@ -1,7 +1,5 @@
 """Each due time once: policies, changes, and what goes wrong around a schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import timedelta, timezone
 from typing import Any

@@ -1,7 +1,5 @@
 """Schedules behind a node's door: the leader's checks, and its duty."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`@app.periodic`, and what a worker does with it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """`DeclareRelease`: the code that was deployed last counts, and nothing is deleted on a guess."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """From feature level 5 on, an app has the schedules of the code that is running."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

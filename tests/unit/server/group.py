@@ -4,8 +4,6 @@ The test decides which node leads, which nodes know that, which links break, and
 log entries arrive.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -3,8 +3,6 @@
 All commands that arrive in one round of the loop become one entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

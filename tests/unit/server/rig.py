@@ -1,7 +1,5 @@
 """Runs a server's real sessions, dispatcher and protocol, with lists in place of sockets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.server.access.access import Access

@@ -7,8 +7,6 @@ is carried out twice because it was passed on, and what was said about it is tru
 A failure prints its seed: `run(seed)` is the same life again.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -4,8 +4,6 @@ answered once, and in the end nothing is held.
 A failure prints its seed: `run(seed)` is the same life again.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

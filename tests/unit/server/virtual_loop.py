@@ -1,7 +1,5 @@
 """A minimal replacement for asyncio's event loop, whose time only the test advances."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """docs/README.md lists every page once, and is the menu of the site."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from docs.site import contents, sources

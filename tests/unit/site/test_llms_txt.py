@@ -1,7 +1,5 @@
 """`llms.txt` lists every page of the manual in the format of llmstxt.org."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

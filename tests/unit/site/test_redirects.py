@@ -1,7 +1,5 @@
 """The old addresses of the site lead to the pages that have their content."""
 
-from __future__ import annotations
-
 from docs.site import contents, redirects
 
 

@@ -1,7 +1,5 @@
 """The check of `make site` for Markdown that does not render. The HTML is what MkDocs makes."""
 
-from __future__ import annotations
-
 import pytest
 
 from docs.site.rendering import faults, links

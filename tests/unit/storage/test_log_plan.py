@@ -1,7 +1,5 @@
 """What a log batch does to the keys, against a plain dictionary, and what it refuses."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

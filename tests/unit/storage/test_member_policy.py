@@ -1,7 +1,5 @@
 """What becomes of a member's log and state: the table, and what holds in every case of it."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Mount points, with the kernel's table and on a system that has none."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Small records of the disk: batch numbers, witness slots, identity, key ranges."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

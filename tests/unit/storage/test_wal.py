@@ -1,7 +1,5 @@
 """The reader of LevelDB's record format: whole records, the first bad byte, what survives it."""
 
-from __future__ import annotations
-
 import random
 import struct
 from pathlib import Path

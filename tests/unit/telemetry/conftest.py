@@ -1,7 +1,5 @@
 """Enables OpenTelemetry, and records its data for the tests in this folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

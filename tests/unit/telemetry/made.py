@@ -1,7 +1,5 @@
 """Creates sample tasks for the telemetry tests."""
 
-from __future__ import annotations
-
 from taskq.client.submission import TaskSpec
 from taskq.commands import SubmitTask
 from taskq.functions.context import TaskContext

@@ -1,7 +1,5 @@
 """A program's own span processor that fails costs no task."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

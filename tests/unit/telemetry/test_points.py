@@ -1,7 +1,5 @@
 """A program that does not use OpenTelemetry never imports it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

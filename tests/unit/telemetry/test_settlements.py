@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from opentelemetry.trace import SpanKind, StatusCode
 
 from taskq.errors import StaleToken, TaskqError

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX

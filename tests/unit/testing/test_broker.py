@@ -1,7 +1,5 @@
 """The broker in memory through the real asynchronous client, with time that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime, timedelta

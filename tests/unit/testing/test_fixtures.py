@@ -1,7 +1,5 @@
 """The fixtures for pytest, and that nothing of a node is needed for them."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

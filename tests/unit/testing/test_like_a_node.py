@@ -4,8 +4,6 @@ Both ends are real on both sides: the node's sessions and dispatcher over the sa
 a disk; the same bytes go to both.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

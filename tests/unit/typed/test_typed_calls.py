@@ -1,7 +1,5 @@
 """Values go from a submit to the function, and back as its result, as the annotations say."""
 
-from __future__ import annotations
-
 import enum
 import json
 from collections import deque

@@ -1,7 +1,5 @@
 """Tasks of an unknown name: a warning, and a release that says so."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.commands import Nack

@@ -1,8 +1,6 @@
 """Which reads of a workflow's run may do without a read barrier, and which requests without the
 worker's loop."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

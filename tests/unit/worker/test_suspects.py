@@ -1,7 +1,5 @@
 """The rule by which a worker keeps apart the tasks that have lost several leases."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.limits import LIMITS_HEADER

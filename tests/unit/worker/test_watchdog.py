@@ -1,7 +1,5 @@
 """When a worker with hanging runs counts as stuck, and when it gives up."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.worker import WorkerError

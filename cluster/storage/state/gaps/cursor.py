@@ -5,8 +5,6 @@ instead seeks from one end of the gap to the other. `Gaps.before(key)` finds the
 < key <= high`, if there is one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -9,8 +9,6 @@ Any thread may read, one thread writes, and one thread searches. They need no lo
 set of gaps is never modified, only replaced.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ is described by the existing keys on either side of it. A scan that reaches one 
 seek directly to the other.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ An iterator's seeks are not counted as misses. An iterator also caches its last 
 so reading a nearby key verifies fewer checksums.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from typing import Final

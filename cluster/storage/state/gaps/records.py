@@ -13,8 +13,6 @@ falls behind the database's. In that case, this module takes the database's batc
 series, and ignores the records of earlier series.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 

@@ -9,8 +9,6 @@ almost always contains a sample. A gap grows when one of its ends is deleted, an
 are written into it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import attrgetter

@@ -9,8 +9,6 @@ crash may leave unused bytes, but never a pointer to missing bytes.
 One thread at a time may call `writing` and `close_current`. Any thread may call the rest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A reader sees the database as of one moment. Later batches may remove the last p
 that the reader needs. So a reader takes a `Pin` before it reads any pointer.
 """
 
-from __future__ import annotations
-
 import sys
 
 

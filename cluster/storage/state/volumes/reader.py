@@ -1,7 +1,5 @@
 """Reads single keys of the state through open iterators, and follows pointers into volumes."""
 
-from __future__ import annotations
-
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.gaps.reader import StateReader
 from cluster.storage.state.volumes.pins import Pin

@@ -8,8 +8,6 @@ A queue that drains empties its volumes by itself, so a pass spares the volumes 
 values since the previous pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol

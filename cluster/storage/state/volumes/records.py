@@ -9,8 +9,6 @@ numbers are big-endian:
 A volume has a record exactly as long as a pointer leads to it.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from pathlib import Path

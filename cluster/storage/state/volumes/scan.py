@@ -4,8 +4,6 @@ Only the pointers say which bytes of a volume are in use. So the scrub and the m
 scan the pointers, and damage to unused bytes has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Generator, Iterator
 from contextlib import closing
 from typing import NamedTuple

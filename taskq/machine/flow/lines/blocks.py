@@ -4,8 +4,6 @@ A block is an operator's rule that stops tasks from starting. It selects tasks b
 their lane (the tenant within a queue), or by both. `Flow` in `memory.py` owns the blocks.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from typing import NamedTuple
 

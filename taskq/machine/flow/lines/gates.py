@@ -23,8 +23,6 @@ Replicas may differ in which gates are parked and in how gates are nested. The r
 nevertheless the same on all replicas.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import Any, Final
 

@@ -24,8 +24,6 @@ Three special cases appear below:
   (`reservations.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import Any, Final, NamedTuple
 

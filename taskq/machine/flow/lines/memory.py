@@ -7,8 +7,6 @@ The package's `__init__.py` defines the terms, and has an example.
 The tasks themselves stay on disk, so memory grows with the number of lines only.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import Any, Final
 

@@ -19,8 +19,6 @@ therefore agree on whether a rate is used up, even after a restart.
 A *reservation* keeps the capacity for one start free for a starved line (`reservations.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Any, Final
 

@@ -26,8 +26,6 @@ the `F r` record to a `K 00` record, which expires.
 The F records, except `F e`, are loaded at startup and written at the end of each log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

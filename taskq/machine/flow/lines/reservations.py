@@ -26,8 +26,6 @@ tries therefore grows only logarithmically with the duration of the longest task
 Reservations exist from feature level 3 on.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import Final
 from zlib import crc32

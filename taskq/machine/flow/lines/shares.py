@@ -30,8 +30,6 @@ running. From feature level 4 on, the band's clock then runs ten times slower, s
 charged for tasks that only wait in the worker.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq.machine.flow.lines.records import BAND, SHARE, key_of

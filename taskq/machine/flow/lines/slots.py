@@ -18,8 +18,6 @@ first run, and so never have to move.
 `chaos/models/until_end.py` models this rule, and shows how simpler rules fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from taskq.errors import ErrorCode, Refusal, refuse

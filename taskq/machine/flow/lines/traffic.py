@@ -21,8 +21,6 @@ Charging every lane at each claim would be too slow. Charging only raises a sum,
 charge the first lane, sort again, and repeat until the first lane is up to date.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq import levels

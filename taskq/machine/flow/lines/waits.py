@@ -10,8 +10,6 @@ cause deadlocks, so flow control uses the reports in two ways:
 A run is identified by its lease token, and a line by its number. The number 0 means no line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

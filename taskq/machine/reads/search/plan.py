@@ -13,8 +13,6 @@ ids, sorted by id.
 A `scope` names the queues that the client's API key may see. None means all queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby, islice, repeat, takewhile

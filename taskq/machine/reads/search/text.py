@@ -7,8 +7,6 @@ The forms are tried from the cheapest to the most expensive:
 3. The decoded payload, formatted as a call (`order_id=4711`) and as JSON (`"order_id": 4711`).
 """
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata

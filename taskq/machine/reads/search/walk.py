@@ -10,8 +10,6 @@ position (`records/position.py`).
 A `scope` names the queues that the client's API key may see. None means all queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import attrgetter
 

@@ -4,8 +4,6 @@ A page is changed by each of its submits, claims, completions and removals. It i
 the node writes its state (see `late_writes.py`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import keys

@@ -7,8 +7,6 @@ A *span* is the 16 milliseconds of time with which a UUIDv7 begins. Tasks that w
 together have the same span, so their locators share a record. Any other id gets a pointer.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import id_records, keys

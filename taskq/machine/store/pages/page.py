@@ -1,7 +1,5 @@
 """Defines `Page`, and the format of its stored record."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from taskq.limits import KIB

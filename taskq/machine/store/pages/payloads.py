@@ -5,8 +5,6 @@ payload has a record of its own. Payloads are separate from their page, because 
 once, and only the node that answers a claim reads them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.limits import MIB

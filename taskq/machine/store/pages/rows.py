@@ -1,7 +1,5 @@
 """Adds, finds, completes, evicts and removes the rows of pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks the records of pages against each other, as a part of `Account`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from taskq.machine.records import keys

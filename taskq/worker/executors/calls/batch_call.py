@@ -5,8 +5,6 @@ contains the member tasks, and the combined result contains their outcomes. The 
 the individual tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 

@@ -15,8 +15,6 @@ A task marked `is_extra` has an extra slot, because the worker's running tasks a
 Its batch starts at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

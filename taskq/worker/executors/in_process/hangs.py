@@ -9,8 +9,6 @@ Python can end neither a thread nor a coroutine by force. A *hang* is one of the
 `taskq/worker/watchdog.py` decides when a hang has lasted too long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -7,8 +7,6 @@ The coroutine loop is separate from the worker's event loop. So a coroutine that
 coroutines, but not the worker's heartbeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

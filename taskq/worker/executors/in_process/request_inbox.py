@@ -1,7 +1,5 @@
 """Passes the requests of workflows from their threads to the worker's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tracks the tasks that a worker has sent to one pool process."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from taskq.worker.executors.executor import TaskRun

@@ -4,8 +4,6 @@ A worker claims tasks only for processes that are ready, so that a slow process 
 up a task's time limit. The pool must therefore grow before the next task arrives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from taskq.worker.executors.pool.pool_process import PoolProcess

@@ -4,8 +4,6 @@
 `taskq/worker/preload/`, forks them instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -10,8 +10,6 @@ Parent and child trust each other. Even so, they use msgpack rather than pickle,
 msgpack cannot execute code.
 """
 
-from __future__ import annotations
-
 import msgpack
 
 from taskq.errors import ErrorCode, RequestRefused

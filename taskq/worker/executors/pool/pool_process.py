@@ -4,8 +4,6 @@
 messages, and `child.py` is the program at the other end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from typing import Any, Protocol, cast

@@ -8,8 +8,6 @@ be long. If a process dies, its running task fails and the process is replaced.
 an awaited task can run in an *extra slot*: a process beyond the pool's size.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ A pool of forked processes starts with one process, and grows on demand. Any poo
 exceed its size: if all running tasks are waiting for other tasks, extra processes run those others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

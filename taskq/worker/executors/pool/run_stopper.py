@@ -1,7 +1,5 @@
 """Stops the runs in pool processes, with increasing force."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

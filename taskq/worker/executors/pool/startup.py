@@ -1,7 +1,5 @@
 """Follows a new pool process while it imports the app and runs the app's start hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -3,8 +3,6 @@
 On Linux, the values come from /proc. Other systems report only the CPU use of the main process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

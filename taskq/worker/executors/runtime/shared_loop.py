@@ -5,8 +5,6 @@ every task. The loop has its own thread and keeps running between tasks, so back
 can continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

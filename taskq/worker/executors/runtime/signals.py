@@ -1,7 +1,5 @@
 """Installs a worker's signal handlers, replacing any that the app has installed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

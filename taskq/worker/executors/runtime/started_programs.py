@@ -14,8 +14,6 @@ worker must be started without that variable. Finding marks requires Linux. On o
 pool process's own process group is killed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

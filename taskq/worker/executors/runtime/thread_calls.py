@@ -4,8 +4,6 @@ Stopping a run does not end its calls. They are then *abandoned*: each keeps its
 nobody needs its result. A pool is *used up* if abandoned calls have all its threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import math

@@ -4,8 +4,6 @@
 keep their undos. So this module keeps track of which undos belong to the callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from types import CoroutineType

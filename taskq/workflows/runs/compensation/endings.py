@@ -4,8 +4,6 @@ Undos run after the function has ended, and the function is not called again. It
 therefore kept in a note.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack

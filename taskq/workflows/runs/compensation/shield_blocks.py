@@ -4,8 +4,6 @@ An undo that needs the result of its work is declared after that work, in the sa
 after the rollback must not keep that result, so the undo's entry names the block's first step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 A step is *pending* until `exchange.py` sends its batch to the cluster.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from taskq.limits import ENTRY_WEIGHT, MIB

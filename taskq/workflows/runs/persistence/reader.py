@@ -6,8 +6,6 @@ waits at the node for the next result (`waiting/linger.py`).
 This module does no I/O. `exchange.py` decides when its requests are sent.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.levels import (

@@ -21,8 +21,6 @@ default*, such as a random id. The first run that reads the data stores such def
 same is done for signals, children and the workflow's arguments.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable

@@ -5,8 +5,6 @@ limit, the limits are read again before the value is rejected. So a limit that a
 raised takes effect at once, without restarting the worker.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 

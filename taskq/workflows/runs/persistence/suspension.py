@@ -8,8 +8,6 @@ The note is parsed once. Waits are then matched by the signals and children that
 deploy may add or reorder signals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

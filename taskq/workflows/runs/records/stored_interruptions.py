@@ -3,8 +3,6 @@
 A step is *interrupted* if the workflow's own code cancels it, as `asyncio.wait_for` does.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

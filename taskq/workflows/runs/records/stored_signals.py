@@ -3,8 +3,6 @@
 Unlike other steps, unread signals survive a restart of the workflow.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ workflow records each such event as a tick, and most of these notes list ticks. 
 no value, and are explained in `coroutines/detours.py`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

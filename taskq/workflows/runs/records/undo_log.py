@@ -8,8 +8,6 @@ Each declaration, each commit and the end of the function is an entry in the log
 `taskq/messages/undos.py` defines. This module defines the rest.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@ So only plain data is described by its value. Any other object, such as a databa
 becomes "?". To keep replays fast, only part of a large value is described.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

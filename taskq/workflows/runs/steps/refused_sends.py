@@ -9,8 +9,6 @@ is full, or the receiver has failed and waits for an operator to redrive it. Aft
   skip the failed step, and make the step `name/(again)`, which tries until it is accepted.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from taskq.errors import QueueFull, RequestRefused

@@ -8,8 +8,6 @@ A step may run in any thread. These requests therefore bypass `run.exchange`, wh
 workflow's other requests. They go directly to `run.host`, the process that runs the workflow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import TYPE_CHECKING

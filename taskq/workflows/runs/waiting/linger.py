@@ -6,8 +6,6 @@ the next result. If the poll is declined or returns nothing, the run is suspende
 `docs/internals/runs.md` has all the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

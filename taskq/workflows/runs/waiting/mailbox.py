@@ -19,8 +19,6 @@ stores that there will be no answer.
 A `Caller` is the workflow's function or one of its asyncio tasks.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Sequence

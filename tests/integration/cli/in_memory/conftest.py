@@ -1,7 +1,5 @@
 """Fixtures that run the command line in this process, against the in-memory broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """`taskq check` tells what new code would do with waiting workflows, and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """`taskq maps` against a broker in memory."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

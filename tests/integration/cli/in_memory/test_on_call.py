@@ -1,7 +1,5 @@
 """Finding tasks and acting on them, on the command line and in Python, with a broker in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Output, progress and logs on the command line, with a broker in memory."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

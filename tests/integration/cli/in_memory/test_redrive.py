@@ -1,7 +1,5 @@
 """A redrive from a step, under both names of the command."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What a person on call reads first, on the command line and in errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Starting, asking and values on the command line, with a broker in memory."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

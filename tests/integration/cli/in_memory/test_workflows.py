@@ -1,7 +1,5 @@
 """Workflows on the command line, with a broker in memory."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ In one response, it calls its first tool for each number in the question. It the
 tool's results.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading

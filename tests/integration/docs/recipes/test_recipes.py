@@ -1,7 +1,5 @@
 """The recipes for the OpenAI Agents SDK and LangGraph, with the real libraries and real workers."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import signal

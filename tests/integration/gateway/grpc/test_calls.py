@@ -1,7 +1,5 @@
 """gRPC on a real node, for clients that have nothing but `taskq.proto`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """examples/grpc: a worker and a producer in Node.js that have nothing but `taskq.proto`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

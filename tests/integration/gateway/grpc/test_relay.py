@@ -1,7 +1,5 @@
 """The relay between the gRPC port and the library, and the bounds on calls without a key."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

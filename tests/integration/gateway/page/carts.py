@@ -1,7 +1,5 @@
 """Workflows that receive signals, for tests of the outbox, the command line and the gateway."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import taskq

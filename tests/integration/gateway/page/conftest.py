@@ -1,7 +1,5 @@
 """Fixtures for testing the web UI in Debian's Chromium, in headless mode."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

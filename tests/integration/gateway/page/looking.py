@@ -1,7 +1,5 @@
 """Opens the web UI in a browser, and interacts with it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

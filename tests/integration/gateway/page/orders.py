@@ -1,7 +1,5 @@
 """Sample workflows of a shop, for tests and screenshots of the command line and the web UI."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ Each scene of `scenes.py` gets its own node. Every view is saved in FOLDER at wi
 creates the screenshots for the manual.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

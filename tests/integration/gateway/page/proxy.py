@@ -1,7 +1,5 @@
 """Runs a real nginx as a reverse proxy for the web UI."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

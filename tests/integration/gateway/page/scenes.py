@@ -3,8 +3,6 @@
 Each scene fills an empty node through a client, and specifies what to search for.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from typing import Any

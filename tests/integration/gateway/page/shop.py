@@ -1,7 +1,5 @@
 """A sample shop app with failing tasks, for tests and screenshots of the web UI."""
 
-from __future__ import annotations
-
 import time
 
 import taskq

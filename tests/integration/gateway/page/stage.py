@@ -1,7 +1,5 @@
 """Sets up a real cluster with REST, a worker and varied tasks, for tests of the web UI."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

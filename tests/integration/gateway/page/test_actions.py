@@ -1,7 +1,5 @@
 """What people do from the page: it asks first, the node does it, and the audit log names them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """What a person on call sees of a deploy under `taskq up`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Somebody looks while the leader dies: the page goes on, and says what it knows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

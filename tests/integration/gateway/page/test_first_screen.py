@@ -4,8 +4,6 @@ The full size has 100,000 tasks and a backlog from yesterday. Its views are save
 test's folder; choose that with `--basetemp`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Schedules, limits, blocks and lanes are steered from the page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The page with a thousand queues, and how often it asks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A night on call: find a task, list others like it, and act on exactly those."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

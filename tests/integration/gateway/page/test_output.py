@@ -1,7 +1,5 @@
 """Output in a real browser: on the page, and with an EventSource while its node is killed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Each view with real work, as people see it: wide and narrow, light and dark, by keyboard."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import httpx

@@ -1,7 +1,5 @@
 """Workflows on the page, with the real state machine in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from types import SimpleNamespace

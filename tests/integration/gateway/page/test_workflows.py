@@ -1,7 +1,5 @@
 """Workflows on a real node with keys: in the browser, over REST and gRPC, and in metrics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Graphs, chains and groups: order, results, failures and cancels."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Plans that other programs write: the format, and what is refused by REST and by a worker."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """pyright knows the result of each part, and finds a result that the next part does not take."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

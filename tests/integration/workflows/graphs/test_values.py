@@ -1,7 +1,5 @@
 """What travels through a graph: typed values, codecs, options, keys and carried variables."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import ContextVar
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Shared code for the tests that show how taskq avoids common pitfalls of workflow systems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

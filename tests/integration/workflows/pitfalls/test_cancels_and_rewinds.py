@@ -1,7 +1,5 @@
 """Cancelling, retention, and running again from an earlier step."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 from uuid import uuid4

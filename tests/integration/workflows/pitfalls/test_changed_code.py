@@ -1,7 +1,5 @@
 """A deploy while workflows sleep."""
 
-from __future__ import annotations
-
 import taskq
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 from tests.integration.workflows.pitfalls.conftest import LATER, go

@@ -1,7 +1,5 @@
 """A parent hears of every end of a child, once, and in the order that it has asked for."""
 
-from __future__ import annotations
-
 import pytest
 
 import taskq

@@ -1,7 +1,5 @@
 """Steps that fail, results that are lost, and results that are too large."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

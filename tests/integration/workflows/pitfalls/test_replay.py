@@ -1,7 +1,5 @@
 """A function that runs again from the top behaves as it did the first time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import date

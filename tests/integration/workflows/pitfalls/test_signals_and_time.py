@@ -1,7 +1,5 @@
 """No signal is lost or counted twice, and a time-out is a result like any other."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

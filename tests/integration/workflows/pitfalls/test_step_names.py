@@ -1,7 +1,5 @@
 """Each step gets its own result, however branches take turns."""
 
-from __future__ import annotations
-
 import asyncio
 
 import taskq

@@ -1,7 +1,5 @@
 """The table in SECURITY.md is that of the last run that was kept, and of all rows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Nodes that do not hold the same are told apart, with the first thing that differs."""
 
-from __future__ import annotations
-
 from chaos.live.alike import compare
 
 

@@ -1,7 +1,5 @@
 """The checks of the tasks in the soak's bursts."""
 
-from __future__ import annotations
-
 from chaos.history import Kill
 from chaos.live.burst_app import TaskRun
 from chaos.live.burst_rules import BurstRuns, BurstTask

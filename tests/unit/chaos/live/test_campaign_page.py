@@ -1,7 +1,5 @@
 """What is told of a round, what is added up of rounds, and the report."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A copy of a member knows the others, and listens beside the true one."""
 
-from __future__ import annotations
-
 from chaos.live.copy_faults import peers_of_copy
 
 

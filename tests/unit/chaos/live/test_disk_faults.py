@@ -1,7 +1,5 @@
 """What a bad disk leaves behind is cleared up: whoever has ended runs again."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

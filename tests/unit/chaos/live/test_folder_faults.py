@@ -1,7 +1,5 @@
 """A folder is deleted whole, though its node puts files back meanwhile."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

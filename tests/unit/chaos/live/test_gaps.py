@@ -1,7 +1,5 @@
 """Gaps between acknowledgements: what counts as time without service."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A log that nobody reads takes nothing; when it is read again, only the node's lines are kept."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What strikes is chosen by a seed, or told; each fault that was asked for comes so often."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Which ways are cut."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The checks of `at_most_once` and `total_timeout` allow what faults cause, and nothing else."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.live.option_load import Ending, wrong_notice, wrong_timeout

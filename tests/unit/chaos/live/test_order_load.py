@@ -1,7 +1,5 @@
 """The check of the orders' effects allows retries, and nothing else."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a journal of a shimmed disk says of a power cut."""
 
-from __future__ import annotations
-
 import struct
 
 from chaos.live.power import rebuilt

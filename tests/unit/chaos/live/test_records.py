@@ -1,7 +1,5 @@
 """What is made of runs: which calls failed, and the lines that are kept."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The verdicts of `failover_behind` and `rejoin`, and their lines on the page of results."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The soak's rule that only a fault explains a second run of a task."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

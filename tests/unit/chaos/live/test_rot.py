@@ -1,7 +1,5 @@
 """Damage at rest hits what it names, and one bit or one end of it."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a soak is judged by: the account of every task, and the rule for what stays bounded."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

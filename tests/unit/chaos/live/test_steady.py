@@ -1,7 +1,5 @@
 """What a healthy cluster under full load does not do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

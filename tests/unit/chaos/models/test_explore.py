@@ -1,7 +1,5 @@
 """The search: shortest traces, every kind of breach, bounds, and what it must not miss."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from chaos.models.explore import Broken, Lively, Progress, Step, explore

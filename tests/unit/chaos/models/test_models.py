@@ -1,7 +1,5 @@
 """Every rule passes its whole space, and every unsafe variant of it is caught."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from pathlib import Path
 

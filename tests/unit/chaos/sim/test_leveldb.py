@@ -1,7 +1,5 @@
 """The simulated LevelDB behaves as the real one was measured to."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

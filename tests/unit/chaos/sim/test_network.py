@@ -1,7 +1,5 @@
 """The simulated connections keep what `PeerNetwork` promises."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from chaos.sim.clocks import Clock

@@ -1,7 +1,5 @@
 """Virtual time: order, timers by the machine's clock, pauses, kills, executors."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Shortening keeps what is needed and nothing else."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from chaos.sim.shorten import shorten

@@ -1,7 +1,5 @@
 """What `taskq up` and `taskq dev` make of a node's settings in the environment."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

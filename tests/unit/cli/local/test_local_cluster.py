@@ -1,7 +1,5 @@
 """A local cluster: its folder and ports, and what becomes of a node that ends by itself."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import stat

@@ -1,7 +1,5 @@
 """Which changes restart a worker."""
 
-from __future__ import annotations
-
 import py_compile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What `taskq cluster status` says of clocks that were wrong."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`taskq cluster`: what is shown of a cluster, with and without a leader."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

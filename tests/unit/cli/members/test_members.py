@@ -1,7 +1,5 @@
 """`taskq cluster add`, `remove`, `replace`: asked again until done, progress on standard error."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """`taskq cluster resize`, against a cluster that changes at once."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Many nodes tell what they know; one answer is made of it, and it is not that of the blind one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

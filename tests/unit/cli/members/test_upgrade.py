@@ -1,7 +1,5 @@
 """`taskq cluster upgrade`, and what status says of versions and levels."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

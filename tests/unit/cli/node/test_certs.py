@@ -1,7 +1,5 @@
 """`taskq certs`: what it writes, prints and refuses. No port is asked here."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import ssl

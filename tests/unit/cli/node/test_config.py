@@ -1,7 +1,5 @@
 """`taskq config --check`: says of the files of certificates what a node would say."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

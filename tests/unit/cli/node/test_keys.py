@@ -1,7 +1,5 @@
 """`taskq keys`: what it makes is what a broker takes, and opens what it says."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

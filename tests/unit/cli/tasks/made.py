@@ -1,7 +1,5 @@
 """Tasks in the states that tests need: in the test broker, or as a fake client returns them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Why a task waits, what failed, which arguments: what the commands show of it, at 80 columns."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """`taskq stats --json`: seconds, dates and names that scripts may rely on."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

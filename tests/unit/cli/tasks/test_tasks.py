@@ -1,7 +1,5 @@
 """submit, status, result, tasks, dead, queues and workers: what they do, and what they show."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace

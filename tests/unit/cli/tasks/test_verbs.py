@@ -1,7 +1,5 @@
 """cancel, redrive, delete and purge under each of their names."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

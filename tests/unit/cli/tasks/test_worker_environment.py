@@ -1,7 +1,5 @@
 """The variables of a worker, with what their way adds."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.cli.workers.worker import worker_command

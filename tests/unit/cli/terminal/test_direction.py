@@ -1,7 +1,5 @@
 """Right-to-left text stays in its own place, and wide characters keep columns aligned."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging

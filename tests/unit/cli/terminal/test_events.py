@@ -1,7 +1,5 @@
 """What `taskq up` and `taskq worker` tell with `--json`: one document a line."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """A long table looks like a short one, and is drawn a hundred times as fast."""
 
-from __future__ import annotations
-
 import io
 import time
 from typing import Any

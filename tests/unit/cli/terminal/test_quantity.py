@@ -1,7 +1,5 @@
 """Durations, sizes and dates as text."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

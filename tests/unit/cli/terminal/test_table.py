@@ -1,7 +1,5 @@
 """Tables at several widths: what is left out, what is folded, and what never is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

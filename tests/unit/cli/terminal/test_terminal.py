@@ -1,7 +1,5 @@
 """What others wrote (names, headers, errors, results) cannot steer the terminal it is shown on."""
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import json

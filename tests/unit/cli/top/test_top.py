@@ -1,7 +1,5 @@
 """`taskq top`: rates between looks, the picture at several sizes, and what it does in trouble."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

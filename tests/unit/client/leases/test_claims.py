@@ -1,7 +1,5 @@
 """The claim loop against a queue of the test's: how many claims, how large, how many wait."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

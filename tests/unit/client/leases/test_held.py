@@ -1,7 +1,5 @@
 """What a worker holds and owes, by a clock that the test sets."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.client.leases.held import TIMEOUT_MARGIN_SECS, Held, LeasePhase

@@ -1,7 +1,5 @@
 """The keeper in each situation of docs/internals/leases.md, on a clock that jumps."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

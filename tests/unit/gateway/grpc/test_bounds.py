@@ -1,7 +1,5 @@
 """What a request may cost, and that every reply and error fits a client with default limits."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from urllib.parse import quote

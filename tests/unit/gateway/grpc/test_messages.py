@@ -1,7 +1,5 @@
 """Every command and reply of the registry has its message, and nothing is lost on the way."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

@@ -1,7 +1,5 @@
 """Requests that a page of another site sends through a user's browser."""
 
-from __future__ import annotations
-
 import pytest
 from starlette.datastructures import Headers
 

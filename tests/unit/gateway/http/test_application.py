@@ -1,7 +1,5 @@
 """What the port does before a route gets its request: keys, bodies, proxies, CORS."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A connection of the HTTP port between a transport in memory and a small ASGI application."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

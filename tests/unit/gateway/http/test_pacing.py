@@ -1,7 +1,5 @@
 """However many long requests a tenant has, a round of the loop does one slice of them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

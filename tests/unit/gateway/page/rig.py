@@ -1,7 +1,5 @@
 """Connects the gateway's web UI code to a real state machine in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.gateway.page.asking import AnswerCache, Asker

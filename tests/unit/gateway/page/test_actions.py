@@ -1,7 +1,5 @@
 """Actions on tasks, with the real state machine in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The files of the page: kept for good by their content, and free of what the policy forbids."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

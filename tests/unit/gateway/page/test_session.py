@@ -1,7 +1,5 @@
 """The cookie of the page: it holds the key, and nobody reads it there."""
 
-from __future__ import annotations
-
 import pytest
 from starlette.requests import Request
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Many people look; the node is asked once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What the views say of the tasks: all of them, or that it is a part."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from uuid import uuid4

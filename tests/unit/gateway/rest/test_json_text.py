@@ -1,7 +1,5 @@
 """A long text is read window by window, and comes out as if it had been read at once."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

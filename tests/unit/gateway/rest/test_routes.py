@@ -1,7 +1,5 @@
 """REST has every command of the registry, and the document says what the node does."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

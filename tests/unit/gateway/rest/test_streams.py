@@ -1,7 +1,5 @@
 """The stream of a task's output while its node is quiet, or reaches no leader."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Which connection to the node a client of the gateway gets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

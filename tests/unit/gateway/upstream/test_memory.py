@@ -1,7 +1,5 @@
 """Requests share a bound of memory, for their bodies and their answers."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

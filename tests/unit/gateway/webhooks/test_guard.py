@@ -1,7 +1,5 @@
 """Where webhooks may go. Nothing here has a socket: resolver and transport are fakes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from ipaddress import ip_address
 

@@ -1,8 +1,6 @@
 """Maps in the machine. After each entry the state adds up, and a machine that restarts before
 every entry has given the same answer and holds the same bytes."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

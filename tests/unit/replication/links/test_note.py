@@ -1,7 +1,5 @@
 """Notes between nodes of this version and of 0.1.0, which sends and reads sentences, not codes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """When the log may forget, and what it never may."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

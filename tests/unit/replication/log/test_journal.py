@@ -1,7 +1,5 @@
 """The journal against a plain list: whatever PySyncObj and the driver do, in any order."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """What operators are told about nodes that are to be added."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.replication.members.advice import (

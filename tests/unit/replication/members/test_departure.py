@@ -1,7 +1,5 @@
 """A node that was removed with a grace serves for a while, and has no vote (A10)."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.replication.members.departure import Departure

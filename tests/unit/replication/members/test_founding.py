@@ -1,7 +1,5 @@
 """Founding, rule by rule: who says what to whom, and what is saved before it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What nodes write to each other while a cluster is founded, and what is not taken for it."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The founding record in the identity of a folder, and who may open which folder."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

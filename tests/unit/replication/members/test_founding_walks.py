@@ -7,8 +7,6 @@ the end all faults cease, and all three must become voters of one cluster. Each 
 the rule is a subclass that the same walks catch.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

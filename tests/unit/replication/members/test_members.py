@@ -1,7 +1,5 @@
 """Who is a member is told by the log, and changes one node at a time (A10)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """L4, A10: "all members vote alike" is asked of the newest set that the node ever had, not of what
 is left of its log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import replace

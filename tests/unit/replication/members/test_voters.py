@@ -1,7 +1,5 @@
 """The set of members: its bytes, and how a node follows it through its log (A10)."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

@@ -1,7 +1,5 @@
 """Who is away is said once, loudly when it lasts, and again when it is back."""
 
-from __future__ import annotations
-
 from structlog.testing import capture_logs
 
 from cluster.replication.peers.absences import (

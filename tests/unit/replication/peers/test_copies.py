@@ -1,7 +1,5 @@
 """A restarted node gets in at once; a copy that runs beside it is turned away."""
 
-from __future__ import annotations
-
 import random
 
 from cluster.replication.peers.copies import LIVELY_SECS, Admittance, Copies

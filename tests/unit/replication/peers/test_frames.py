@@ -1,7 +1,5 @@
 """Frames: cut right from any pieces, bounded before memory is taken, sealed in order."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

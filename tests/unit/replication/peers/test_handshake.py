@@ -1,7 +1,5 @@
 """Both ends of the handshake joined in memory, and everybody who tries to get in between."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

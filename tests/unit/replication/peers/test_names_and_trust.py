@@ -1,7 +1,5 @@
 """Addresses as text, names in certificates, secrets, and how often what went wrong is logged."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """PySyncObj breaks a function of the standard library when it is imported; we mend it."""
 
-from __future__ import annotations
-
 import socket
 
 import cluster.replication.raft.raft  # noqa: F401  # imports PySyncObj

@@ -1,7 +1,5 @@
 """Guesses of where the other nodes are, and the last answers of a name server."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A5, A6: the parts of a large message show that its sender is alive, and nothing more."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.replication.raft.arrivals import PATIENCE

@@ -1,7 +1,5 @@
 """P8: cluster time and the log's wall time, whatever the machine's clocks do."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

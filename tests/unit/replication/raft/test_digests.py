@@ -1,7 +1,5 @@
 """A14: the running digest of a state."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

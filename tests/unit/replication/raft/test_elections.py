@@ -1,7 +1,5 @@
 """A5, A4, L4: which nodes campaign, which get a vote, and which are not disturbed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

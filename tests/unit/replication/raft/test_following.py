@@ -1,7 +1,5 @@
 """A3: what a follower does with appends and heartbeats, whatever comes in whatever order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

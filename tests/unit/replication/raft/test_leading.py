@@ -1,7 +1,5 @@
 """A3, A6, A8, A14: what a leader counts, whom it believes, and when it is sure that it leads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

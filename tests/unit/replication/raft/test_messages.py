@@ -1,7 +1,5 @@
 """A4: every shape comes back as it was; what no node sends is refused and nothing else happens."""
 
-from __future__ import annotations
-
 import pickle  # noqa: TID251  # sent, to show that nothing unpickles it
 from typing import Any, get_type_hints
 

@@ -1,7 +1,5 @@
 """A3: what a leader sends to one peer next, whatever the peer answers and in whatever order."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

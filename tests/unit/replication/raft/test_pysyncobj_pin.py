@@ -6,8 +6,6 @@ after an upgrade: read the new source of each member that is named, check every 
 new hash (the failing test prints the whole table).
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import inspect

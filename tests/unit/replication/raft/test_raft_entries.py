@@ -1,7 +1,5 @@
 """A1: an entry is ours or a no-op; whatever else is in a log stops the node and runs nothing."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 

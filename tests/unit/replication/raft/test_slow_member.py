@@ -1,7 +1,5 @@
 """A member that stores entries faster than it applies them (rules A7, A11 and A14)."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.replication.raft.lag import BEHIND_SECS

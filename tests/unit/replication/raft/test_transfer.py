@@ -1,7 +1,5 @@
 """A7: leadership is handed over, under load, too; what was held is proposed once, here or there."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.replication.raft.messages import PreVote, TimeoutNow

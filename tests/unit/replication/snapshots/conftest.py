@@ -1,7 +1,5 @@
 """Provides simulated groups of nodes (`World`), and closes them after each test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -7,8 +7,6 @@ Each node's state is a dictionary, and the test controls the connections:
 - `world.cut(a, b)` drops the connections between two nodes, and reconnects them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator

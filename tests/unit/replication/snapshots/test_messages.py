@@ -1,7 +1,5 @@
 """Exactly what was encoded is understood, and nothing else."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

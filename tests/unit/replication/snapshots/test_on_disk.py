@@ -1,8 +1,6 @@
 """The same two ends over the real storage: what is installed is what was exported, also after a
 crash at the worst moments. The executor is a desk, so that no thread runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Repeated, misplaced and hostile messages end a stream, and nothing more than that."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A state arrives whole, or not at all: two or three real ends, joined, and what may go wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

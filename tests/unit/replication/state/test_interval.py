@@ -1,7 +1,5 @@
 """Durability `interval`: answers do not wait for the disk; term, vote and the state's order do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The overlay spares looks at the disk for new ids, and never misses one that is there."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The overlay against a view in memory: equal, byte for byte, whenever the store is written."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

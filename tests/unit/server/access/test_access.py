@@ -1,7 +1,5 @@
 """Keys: valid, wrong, missing and revoked ones. Nothing is read before a valid Hello."""
 
-from __future__ import annotations
-
 import hmac
 from hashlib import sha256
 from typing import Any

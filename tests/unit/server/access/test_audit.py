@@ -1,7 +1,5 @@
 """The audit log: a line for each administrative act, whatever became of it, and always on."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

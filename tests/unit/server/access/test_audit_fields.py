@@ -1,7 +1,5 @@
 """Every administrative message can be told of, whatever its fields are called."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

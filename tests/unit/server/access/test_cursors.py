@@ -1,7 +1,5 @@
 """Cursors of limited keys tell nothing of tasks of other queues, and hold on every node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

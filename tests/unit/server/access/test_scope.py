@@ -3,8 +3,6 @@
 What belongs to another queue is answered as what is not there.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any
 

@@ -3,8 +3,6 @@
 The ids of others are no secret: a producer sees who runs its tasks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A limited key cannot take the ids or limits of others, nor count their tasks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

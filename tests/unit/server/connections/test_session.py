@@ -1,7 +1,5 @@
 """Sessions: order, limits, backpressure, time-outs; through both real ends of the protocol."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 from structlog.testing import capture_logs

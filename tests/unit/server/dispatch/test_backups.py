@@ -1,7 +1,5 @@
 """Backups at the server: whose they are, how many, and that none is left open."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which way requests go: the log, the applied state, or a refusal; roles, growth, pushes."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Why a task waits, where the reason is the node: nobody leads, the disk is full."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from taskq import commands

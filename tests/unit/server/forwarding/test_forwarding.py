@@ -1,7 +1,5 @@
 """Requests to a node that does not lead: where they go, what comes back, and when nobody leads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests that end while they wait for a leader."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 

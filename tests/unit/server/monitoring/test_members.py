@@ -1,7 +1,5 @@
 """Health is counted in members: the metrics, and whether one can be spared."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.server.monitoring.health import Health

@@ -1,7 +1,5 @@
 """Metrics parse, and equal the truth; probes say what is missing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

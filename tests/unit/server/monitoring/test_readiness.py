@@ -1,7 +1,5 @@
 """When requests should be sent to a node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """When a node is wedged, and when it must be left alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

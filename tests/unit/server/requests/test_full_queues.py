@@ -1,7 +1,5 @@
 """The leader refuses submits to a full queue before the log, and only where that is certain."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Questions in turns: no packet keeps the loop, and nobody waits behind all that one asks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Claims and queries that wait: what wakes them, in which order, at which cost, and every end."""
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 

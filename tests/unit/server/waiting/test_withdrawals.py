@@ -1,7 +1,5 @@
 """A waiting request that its client withdraws ends wherever it is, and takes no task."""
 
-from __future__ import annotations
-
 import pytest
 
 from taskq.commands import QueryStatus, Withdraw

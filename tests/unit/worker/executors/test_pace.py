@@ -1,7 +1,5 @@
 """How many tasks a worker claims, by what its runs took."""
 
-from __future__ import annotations
-
 from taskq.worker.executors.pace import AHEAD_MAX, HORIZON_SECS, NAMES_MAX, Pace
 
 

@@ -1,7 +1,5 @@
 """What a task prints can break nothing, and a task cannot break it."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """When writes leave, what they hold, and what becomes of refused ones."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -4,8 +4,6 @@ The action `relay` sends the rows of the outbox table to the cluster. The other 
 repair the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """Implements `manage.py taskq_worker`, which runs `taskq worker` for a Django project's tasks."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import traceback
