@@ -6,6 +6,7 @@ It writes these files to `tests/formats/<version>/`:
 - `members.tar.gz`: the data folders of three members.
 - `expected.json`: the contents of those folders.
 - `wire.json`: samples of network messages.
+- `crashed-*`: folders of killed nodes with half-done work, and a backup (see `crashed/make.py`).
 
 It also writes `tests/formats/pickled/<version>.json`, with pickles of the public values.
 
@@ -17,7 +18,6 @@ versions have no fixtures.
 import asyncio
 import json
 import sys
-import tarfile
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -26,17 +26,18 @@ from packaging.version import Version
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from chaos.live.released import RELEASES
+from chaos.live.released import RELEASES, ROOT
 from cluster.replication.links.build import OWN_BUILD
 from taskq import Client
+from taskq.levels import LEVEL_MAX
 from tests.formats import pickles
+from tests.formats.archives import pack_archive
 from tests.formats.content import content
+from tests.formats.crashed.make import freeze as freeze_crashed
 from tests.formats.wire import wire
 from tests.formats.work import do
 
 HERE = Path(__file__).parent
-# What another start makes anew.
-LEFT_OUT = {"lock", "LOCK", "LOG", "LOG.old"}
 
 
 def make(target: Path, *, again: bool = False) -> None:
@@ -52,12 +53,13 @@ def make(target: Path, *, again: bool = False) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch)
         expected = {**_one(home / "one"), **asyncio.run(_members(home / "members"))}
-        _pack(target / "one.tar.gz", {"one": home / "one" / "data"})
+        pack_archive(target / "one.tar.gz", {"one": home / "one" / "data"})
         names = ("n1", "n2", "n3")
         folders = {name: home / "members" / name / "data" for name in names}
-        _pack(target / "members.tar.gz", folders)
+        pack_archive(target / "members.tar.gz", folders)
     _write(target / "expected.json", expected)
     _write(target / "wire.json", wire())
+    freeze_crashed(ROOT, target, LEVEL_MAX)
     pickles.freeze(target.name)
 
 
@@ -93,20 +95,6 @@ async def _members(home: Path) -> dict[str, Any]:
 def _work(url: str) -> None:
     with Client(url) as client:
         do(client)
-
-
-def _pack(target: Path, folders: dict[str, Path]) -> None:
-    def kept(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        info.uid = 0
-        info.gid = 0
-        info.mtime = 0
-        info.uname = ""
-        info.gname = ""
-        return None if Path(info.name).name in LEFT_OUT else info
-
-    with tarfile.open(target, "w:gz") as archive:
-        for name, folder in sorted(folders.items()):
-            archive.add(folder, name, filter=kept)
 
 
 def _write(target: Path, document: dict[str, Any]) -> None:

@@ -41,12 +41,12 @@ NEWEST = VERSIONS[-1]
 IN_DEVELOPMENT = Version(OWN_BUILD.version).is_devrelease
 # Checksums of the files as they were released.
 SUMS = {
-    "0.1.0": "8b22ce7114d5863d",
-    "0.2.0": "0bb504ac81ba2583",
-    "0.3.0": "395ec22a963960f6",
-    "0.4.0": "910ae8c759625ad2",
-    "0.5.0": "17244d45d6b2f625",
-    "0.6.0": "c5a3c07acade565d",
+    "0.1.0": "d373edda726bf7d1",
+    "0.2.0": "a76512a8ee5c2d21",
+    "0.3.0": "2d122f27a6ab78d0",
+    "0.4.0": "e33c6c0b32f04ffa",
+    "0.5.0": "eec591f07cae1bb5",
+    "0.6.0": "2b10e928711bf977",
 }
 CHANGED = (
     "the format is not that of the newest version that is kept: a new one needs a number of its own"
