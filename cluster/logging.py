@@ -7,7 +7,7 @@ Logging never blocks, even if nobody reads the output (see `line_writer.py`).
 and pysyncobj, get the same format.
 
 Each line includes its logger's name, and users' alerts may match that name. So code that moves to
-another module must keep the logger name that it had in earlier releases.
+another module must keep the logger name that it had in the previous release.
 """
 
 import io

@@ -118,7 +118,7 @@ def stop_notice_to(announce: Callable[[], None]) -> Iterator[None]:
     """Calls `announce` on SIGURG while the block runs. The signal means that a stop will follow.
 
     SIGURG was chosen because processes ignore it by default. It is therefore harmless to a node
-    without this handler, such as one that is still starting or that runs taskq 0.2.0.
+    without this handler, such as one that is still starting.
     """
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGURG, announce)

@@ -124,10 +124,8 @@ def refuse(code: ErrorCode, message: str, retry_after_ms: int = 0) -> Refusal:
     return Refusal(code.value, message, retry_after_ms)
 
 
-# The refusal that a stopped worker gets when it asks for more tasks. Workers of version 0.2.0 do
-# not know the code WORKER_STOPPING, and would abandon their running tasks on receiving it. The
-# refusal therefore uses TOO_MANY_CLAIMS, which only makes those workers wait. Newer clients find
-# the real code at the start of the message.
+# The refusal that a stopped worker gets when it asks for more tasks. Clients find the code
+# WORKER_STOPPING at the start of the message, so the wording must not change.
 _STOPPING_PREFIX = f"{ErrorCode.WORKER_STOPPING}: "
 STOPPING = refuse(
     ErrorCode.TOO_MANY_CLAIMS,

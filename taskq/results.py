@@ -631,8 +631,6 @@ class ClockState(StrEnum):
     STEADY = ""
     # The clocks have jumped far ahead. Tasks scheduled for a date wait until the clocks are stable.
     JUMPED = "jumped"
-    # The wall time is ahead of the clocks, and cannot be set back at feature level 1.
-    AHEAD = "ahead"
 
 
 class ClusterStatus(NamedTuple):

@@ -76,7 +76,7 @@ class Caller:
         return call, value
 
     async def upgrade(self) -> None:
-        """Does what the refusal `UNKNOWN_MESSAGE` asks for. A cluster stays at feature level 1 if
+        """Does what the refusal `UNKNOWN_MESSAGE` asks for. A cluster stays at the floor if
         all its founders are restarted before one of them has raised it."""
         await self.attempt(UpgradeCluster())
 

@@ -48,7 +48,6 @@ class Faults:
         machines: Sequence[Machine],
         applied_index: Callable[[], int],
         *,
-        wall_may_go_back: Callable[[], bool] = lambda: True,
         lazy: bool = False,
         operator: Operator | None = None,
         owes: Callable[[Machine], bool] = lambda machine: True,
@@ -56,7 +55,6 @@ class Faults:
     ) -> None:
         self._send_large_value = send_large_value
         self._lazy = lazy
-        self._wall_may_go_back = wall_may_go_back
         self._operator = operator
         self._owes = owes
         self._world = world
@@ -427,8 +425,6 @@ class Faults:
 
     def _clocks(self, one: Machine, fault: Fault) -> str | bool | None:
         """All clocks are set alike, for a while; every second time while all nodes are down."""
-        if not self._wall_may_go_back():
-            return False  # at feature level 1 nothing makes up for it
         secs = WRONG_SECS[fault.number % len(WRONG_SECS)]
         # With durability `interval`, only one node at a time may crash.
         if fault.number // len(WRONG_SECS) % 2 and not self._lazy:

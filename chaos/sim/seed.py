@@ -135,7 +135,6 @@ class Run:
             lazy=lazy,
             operator=self.operator,
             owes=self._owes,
-            wall_may_go_back=lambda: self.checks.oracle.machine.runs(2),
             send_large_value=self._send_large_value,
         )
 
@@ -214,8 +213,6 @@ class Run:
     def _check_calendar(self) -> None:
         """The log's wall time follows clocks that were set right."""
         checks = self.checks
-        if not checks.oracle.machine.runs(2):
-            return  # it cannot go back
         right = lambda: checks.wall_time_off() <= WALL_OFF_SECS  # noqa: E731
         if not self.world.run_until(self.world.now + PEACE_SECS, right):
             off = checks.wall_time_off()

@@ -21,7 +21,7 @@ class Setting:
     unit: str
     allowed: str  # describes the valid values
     about: str  # describes what the setting does
-    note: str = ""  # always empty; kept for programs that were written for version 0.1.0
+    note: str = ""  # always empty, but a documented field of `taskq config --json`
 
 
 def effective(config: Config) -> list[Setting]:

@@ -15,8 +15,7 @@ from taskq.text.spelling import plain
 
 ENV_PREFIX = "TASKQ_"
 FILE_SIZE_MAX = 1024 * 1024
-# Alternative variable names for newer settings. Older versions refuse an unknown TASKQ_GROUP__KEY,
-# but ignore these names. The same Kubernetes manifest therefore works with old and new versions.
+# Shorter names of variables, which the manual teaches.
 _SHORT_NAMES = {"TASKQ_DISCOVERY": "raft.discovery"}
 
 

@@ -12,7 +12,6 @@ import structlog
 from cluster.monitors.runner import Duty
 from taskq.commands import Advance, Retain
 from taskq.cron.due_times import zone_of
-from taskq.levels import AGE_BY_CLUSTER_TIME
 from taskq.limits import QUEUE_COUNT_MAX
 from taskq.machine.machine import Machine
 from taskq.machine.records.due import NEVER
@@ -215,28 +214,18 @@ def _mark_ms(machine: Machine) -> int:
     next_schedule_ms = machine.state.memory(Schedules).next_wake()
     if next_schedule_ms != NEVER:
         return MARK_MS
-    # Clusters that still use older rules measure a task's age by the wall clock, and need no marks.
-    if machine.runs(AGE_BY_CLUSTER_TIME):
-        next_deletion_ms, _ = machine.next_retention()
-        if next_deletion_ms < NEVER:
-            return AGE_MARK_MS
-    return NEVER
+    next_deletion_ms, _ = machine.next_retention()
+    return AGE_MARK_MS if next_deletion_ms < NEVER else NEVER
 
 
 def queue_warning(machine: Machine) -> str:
     """Returns a warning if the number of queues is near its limit, or "" otherwise."""
-    # Unused queues do not count if the cluster evicts them to make room for new queues.
+    # Unused queues do not count, because the cluster evicts them to make room for new queues.
     count = machine.lasting_queue_count()
     if count * 100 < QUEUE_COUNT_MAX * WARN_PERCENT:
         return ""
     text = f"more than {WARN_PERCENT} % of the maximum of {QUEUE_COUNT_MAX} queues are in use"
-    if machine.makes_room_for_queues:
-        return f"{text}. At the maximum, submits to new queues are refused"
-    return (
-        f"{text}, including empty ones. At the maximum, submits to new queues are refused. Delete"
-        " empty queues with `taskq queues delete NAME`. After `taskq cluster upgrade` they are"
-        " replaced automatically"
-    )
+    return f"{text}. At the maximum, submits to new queues are refused"
 
 
 def workflow_warning(machine: Machine) -> str:

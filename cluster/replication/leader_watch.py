@@ -18,7 +18,7 @@ WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0  # how often an unchanged error is repeated
 # Two causes of having no leader are normal for this long after startup, and are not errors:
 # - The other nodes of a new cluster are not running yet.
-# - DNS still returns this node's old address. Members that run version 0.2.0 rely on DNS alone.
+# - DNS still returns this node's old address.
 START_SECS = 60.0
 # The longest normal gap between two checks. A longer gap means that the node was busy, for example
 # with reading its log at startup. The excess does not count as time without a leader.

@@ -436,11 +436,10 @@ class Membership:
             return False
         links = self.links
         raft = self._core.raft
-        # A node is in `builds` once it has reported its status on its current connection.
         reporting = [
             node_id
             for node_id in raft.others
-            if node_id in links.connected() and node_id in links.notes.builds
+            if node_id in links.connected() and links.notes.runs_floor(node_id)
         ]
         healthy = [node_id for node_id in reporting if holds_data(links.notes.latest[node_id])]
         return len(healthy) >= raft.majority

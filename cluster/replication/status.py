@@ -66,6 +66,7 @@ _DESCRIPTIONS: dict[str, str] = {
     ),
     Condition.COPY: "{own} is refused: it is running twice, and this process is the duplicate;"
     " stop it",
+    Condition.TOO_OLD: "it has taskq {detail}, which is too old to work with {own}: upgrade it",
 }
 _UNREACHED = "cannot be reached"
 _UNHEARD = "has not heard from the leader since it started"
@@ -138,8 +139,7 @@ def _own_condition(
     if core.driver.is_disk_stuck:
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
-        # Send the standard description explicitly, because peers of version 0.2.0 lack it.
-        return Condition.STOPPING, _describe(Condition.STOPPING)
+        return Condition.STOPPING, ""
     if replica.growth_refused() is not None:
         return Condition.DISK_FULL, ""
     return "", ""
@@ -211,9 +211,6 @@ def _clock(replica: Replica, core: Core | None) -> tuple[str, int]:
     clock = core.driver.clock
     if clock.jump is not None:
         return ClockState.JUMPED, int(clock.jump.by_ms)
-    if clock.ahead_ms:
-        cluster_ahead_ms = clock.ahead_ms  # the members' clocks are behind by this much
-        return ClockState.AHEAD, -cluster_ahead_ms
     return ClockState.STEADY, 0
 
 
@@ -275,8 +272,8 @@ def _own_view(
 def _reported_status(report: Note, replica: Replica) -> tuple[str, str]:
     """Returns the (condition, description) that a node reports about itself.
 
-    A note has separate fields for the lag, because older versions take any unexpected condition for
-    a loss of data. Without a leader, no node can know its lag.
+    A note has separate fields for the lag, because a member that is behind still has its data.
+    Without a leader, no node can know its lag.
     """
     if report.condition or not report.is_behind or not replica.leader:
         return report.condition, report.words
@@ -404,6 +401,11 @@ def _connection_status(
         if is_connected:
             return MemberRole.LEARNER, condition, ""
         return MemberRole.LEARNER, condition, description or _UNREACHED
+    report = links.notes.latest.get(node_id)
+    if report is not None and not report.build.runs_floor():
+        # The last note counts, because such a node exits once the cluster has reached the floor.
+        description = _describe(Condition.TOO_OLD, own_id, report.version)
+        return MemberRole.UNREACHABLE, Condition.TOO_OLD, description
     if not is_connected:
         return MemberRole.UNREACHABLE, condition, description
     if node_id not in links.heard_from():
@@ -416,7 +418,6 @@ def _connection_status(
             _describe(Condition.SILENT, detail=silent_secs),
         )
     if not membership.formed:
-        report = links.notes.latest.get(node_id)
         text = ""
         if report is not None:
             text = report.words or _describe(report.condition, own_id)

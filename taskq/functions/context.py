@@ -42,7 +42,6 @@ from taskq.functions.rules import NoRetry
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
 from taskq.messages.steps import KEY_HEADER
 from taskq.messages.terms import limit_names
-from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.worker")
 
@@ -284,9 +283,6 @@ class TaskContext:
             retries_left = step.retries_left
         else:
             retries_left = self.retries_left
-        # `retries_left` is also None outside a worker, where the warning would be wrong.
-        if retries_left is None and self._state.host is not None:
-            warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
         return retries_left == 0
 
     @property

@@ -263,16 +263,9 @@ class Machine:
         """Returns how many more runs the named rate or concurrency limit allows now."""
         return self._state.flow.room_of(self._state, limit)
 
-    @property
-    def makes_room_for_queues(self) -> bool:
-        """Whether a new queue evicts an unused queue once the maximum number is reached."""
-        return self._state.runs(levels.QUEUES_GIVE_WAY)
-
     def lasting_queue_count(self) -> int:
         """Counts the queues that cannot be evicted. This examines every queue."""
         queues = self._state.queues.by_name
-        if not self.makes_room_for_queues:
-            return len(queues)
         return sum(not queue.is_spare for queue in queues.values())
 
     def has_claim(self, worker_id: bytes, number: int) -> bool:

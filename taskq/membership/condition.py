@@ -45,3 +45,5 @@ class Condition(StrEnum):
     COPY = "copy"
     # The member is still serving, but is about to stop.
     STOPPING = "stopping"
+    # The member's version of taskq does not support the lowest level that a cluster serves.
+    TOO_OLD = "too_old"

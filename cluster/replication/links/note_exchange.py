@@ -75,6 +75,11 @@ class NoteExchange:
         self._timer = self._loop.call_later(NOTE_SECS, self._send_notes_regularly)
         self.tell()
 
+    def runs_floor(self, peer_id: str) -> bool:
+        """Returns whether a peer has reported a new enough version on its current connection."""
+        build = self.builds.get(peer_id)
+        return build is not None and build.runs_floor()
+
     def receive(self, peer_id: str, payload: memoryview) -> None:
         """Stores a peer's note, and checks that this node supports the feature level in it."""
         try:
@@ -85,6 +90,13 @@ class NoteExchange:
         self.latest[peer_id] = note
         self._network.expect_stop(peer_id, note.condition == Condition.STOPPING)
         build = note.build
+        if not build.runs_floor() and peer_id not in self.builds:
+            log.warning(
+                "a node is ignored, because its version is too old to work with this one. Upgrade"
+                " it, and keep its data folder",
+                peer=peer_id,
+                version=build.version,
+            )
         self.builds[peer_id] = build
         if note.wants_snapshot:
             self.on_snapshot_wanted(peer_id)

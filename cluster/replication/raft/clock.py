@@ -10,9 +10,9 @@ those clocks jump, it is unknown whether they were right before the jump or afte
 therefore depends on how they differ from wall time (see `chaos/models/wall_time.py`):
 
 - If the clocks are far behind, wall time goes back immediately. This is the safe choice, because a
-  scheduled task can still run late, but an early run cannot be undone. In a cluster that still
-  supports the oldest version (feature level 1), wall time pauses instead, because that version
-  asserts that wall time never goes back.
+  scheduled task can still run late, but an early run cannot be undone. The entry that raises a
+  cluster from feature level 1 keeps the later time, because that level asserts that wall time never
+  goes back.
 - If the clocks are far ahead, wall time follows once they have been stable for `HOLD_MS`.
 - If the difference is small, wall time runs up to 10% faster or slower, without overtaking the
   clocks.
@@ -105,15 +105,6 @@ class ClusterClock:
     def wall_ms(self) -> int:
         """The log's wall time as of the last `advance`."""
         return int(self._wall_ms if self.may_go_back else self._latest_ms)
-
-    @property
-    def ahead_ms(self) -> int:
-        """How far wall time is ahead of the members' clocks, at feature level 1.
-
-        The result is 0 if the difference is small, or if the feature level lets wall time go back.
-        """
-        ahead = int(self._latest_ms - self._wall_ms)
-        return ahead if ahead > NEAR_MS and not self.may_go_back else 0
 
     def own_wall_ms(self) -> int:
         """Returns this machine's system time."""
@@ -217,20 +208,11 @@ class ClusterClock:
             # Wall time was near the clocks before this step, so the step itself was long: this
             # leader was suspended. Its readings of the clocks are merely old, so it does not warn.
             return
-        by_secs = round(by_ms / 1000)
-        if self.may_go_back:
-            log.warning(
-                "the cluster's wall time was ahead of the members' clocks and was set back. Tasks"
-                " scheduled for a date follow the clocks again",
-                by_secs=by_secs,
-            )
-        else:
-            log.warning(
-                "the cluster's wall time is ahead of the members' clocks and waits for them: tasks"
-                " scheduled for a date run late. It can be set back at feature level 2 (taskq"
-                " cluster upgrade)",
-                by_secs=by_secs,
-            )
+        log.warning(
+            "the cluster's wall time was ahead of the members' clocks and was set back. Tasks"
+            " scheduled for a date follow the clocks again",
+            by_secs=round(by_ms / 1000),
+        )
 
     def _hold(self, clocks_ahead_ms: float, step_ms: float, is_first: bool) -> None:
         """Tracks clocks that are far ahead, and follows them once they have been stable.

@@ -34,9 +34,7 @@ Page = tuple[int, str, bytes]
 PageMaker = Callable[[], Awaitable[Page]]
 
 # A probe can skip checks with a query such as `?exclude=disk`. Adding the header
-# `Taskq-Exclude: founding` has the same effect as `?exclude=disk,founding`. The header exists for
-# compatibility: an older version of taskq does not know the longer query, but simply ignores the
-# header and still skips the disk check.
+# `Taskq-Exclude: founding` has the same effect as `?exclude=disk,founding`.
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 # Likewise, the header `Taskq-Require: caught-up` adds the parameter `require=caught-up`.
 _REQUIRE = re.compile(rb"\ntaskq-require: *([a-z-]+)", re.IGNORECASE)

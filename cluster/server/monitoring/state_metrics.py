@@ -279,7 +279,7 @@ def _name_metrics(machine: Machine) -> Iterator[Metric]:
     """Yields the metrics per task name."""
     names = machine.state.names
     if names is None:
-        return  # counting by name begins when the cluster is upgraded to feature level 3
+        return  # the state of a new or old cluster has not been raised to the floor yet
     rows = [row for of_queue in names.rows.values() for row in of_queue.values()]
     help_text = "Task names that are counted, once for each queue."
     yield GaugeMetricFamily("tq_task_names", help_text, value=len(rows))

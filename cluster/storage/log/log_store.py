@@ -10,7 +10,7 @@ Comparing the log with the witness reveals whether the log has lost its end.
 
 import enum
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -109,9 +109,6 @@ class LogStore:
             self._files = EntryFiles(database)
         except OSError as error:
             raise StorageFailed(f"opening {database.directory} failed: {error}") from error
-        # Returns whether large commands may be stored in separate files. Older versions cannot
-        # read such files, so the owner of the store must enable them.
-        self.may_use_files: Callable[[], bool] = lambda: False
         self.large_command_size = LARGE_COMMAND_SIZE
         self.compactor = Compactor(database)
         self.opened = opened
@@ -237,8 +234,9 @@ class LogStore:
         # oldest batch that keeps its head.
         old_batch_keys = self._batches.next_drops()
         floor = self._head.floor + len(old_batch_keys)
-        large_size = self.large_command_size if self.may_use_files() else None
-        plan = plan_batch(self._head, self._last_term, batch, floor, self._term_on_disk, large_size)
+        plan = plan_batch(
+            self._head, self._last_term, batch, floor, self._term_on_disk, self.large_command_size
+        )
         head = plan.head
         if head.vote != self._head.vote or head.flags != self._head.flags:
             self._tail = encode_tail(head.vote, head.flags)

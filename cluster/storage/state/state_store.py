@@ -16,7 +16,7 @@ One thread writes, another may run the maintenance, and any thread may read. Rea
 """
 
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -122,8 +122,6 @@ class StateStore:
     - `terms`: the Raft terms of the entries `index - 1` and `index`.
     - `digest`: a checksum of everything that the entries up to `index` wrote.
     - `torn`: whether a partly written last batch was discarded at opening.
-    - `may_use_volumes`: returns whether payloads may be written to volumes, which older versions
-      cannot read.
     - `damage`: the error, if the volumes were incomplete at opening. Such a state still has a valid
       position in the log, but `write` and `export` raise this error.
     """
@@ -143,7 +141,6 @@ class StateStore:
         self._batches = Batches(head.number, head.floor)
         self._gaps = GapKeeper(database, head.number)  # lets scans skip runs of deleted keys
         self.compactor = Compactor(database, self.has_open_export)
-        self.may_use_volumes: Callable[[], bool] = lambda: False
         self.damage: DataDamaged | None = None
         self.volumes = self._open_volumes()
         self._pins = self.volumes.pins
@@ -325,9 +322,8 @@ class StateStore:
         self.raise_if_damaged()
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
-        families = FAMILIES if self.may_use_volumes() else ()
         batch = StateChanges(changes)
-        with self._writing, self.volumes.writing(batch.payloads, families) as placement:
+        with self._writing, self.volumes.writing(batch.payloads, FAMILIES) as placement:
             self._write_batch(batch, placement, index, terms, digest)
 
     def move_values(self, values: Sequence[FoundValue]) -> None:

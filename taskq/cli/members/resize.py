@@ -216,10 +216,7 @@ class _Resizing:
             except _NO_ANSWER as error:
                 self._wait(str(error))
         else:
-            # `level_max` is the highest feature level that a member's version of taskq supports, or
-            # None if unknown. Versions that stop at level 1 or 2 do not understand `GRACE_MS`.
-            knows_grace = all(member.level_max not in (1, 2) for member in status.members)
-            self._change(RemoveMember(plan.remove[0], GRACE_MS if knows_grace else 0))
+            self._change(RemoveMember(plan.remove[0], GRACE_MS))
             self.removed.append(plan.remove[0])
 
     def _change(self, change: AddMember | RemoveMember) -> None:

@@ -324,16 +324,11 @@ def clock_text(status: ClusterStatus) -> str:
     The cluster has a shared date and time, its "wall time", which normally follows the members'
     system clocks. The text continues the label "clocks", as in "clocks: 5m ahead of ...".
     """
-    offset = duration_text(abs(status.clock_ahead_ms) / 1000)
+    offset = duration_text(status.clock_ahead_ms / 1000)
     if status.clock == ClockState.JUMPED:
         return (
             f"{offset} ahead of the cluster's wall time: the clocks were changed, or all nodes were"
             " down. Tasks scheduled for a date wait until the clocks have been stable for 30 s"
-        )
-    if status.clock == ClockState.AHEAD:  # The wall time is ahead, so the clocks are behind.
-        return (
-            f"{offset} behind the cluster's wall time: tasks scheduled for a date start too early."
-            " Run taskq cluster upgrade to let the wall time be corrected"
         )
     when = datetime_of(status.wall_set_wall_ms)
     if when is None:

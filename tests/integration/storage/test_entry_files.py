@@ -29,9 +29,7 @@ def files(root):
 
 
 def open_log(root):
-    log = LogStore.open(root / "log", root / "witness")
-    log.may_use_files = lambda: True
-    return log
+    return LogStore.open(root / "log", root / "witness")
 
 
 def stored_entries(root):
@@ -81,11 +79,13 @@ def test_entries_are_read_back(log, tmp_path):
     assert seen == ENTRIES
 
 
-def test_a_log_keeps_the_released_format_until_files_are_allowed(tmp_path):
-    log = LogStore.open(tmp_path / "log", tmp_path / "witness")
+def test_large_entries_that_an_old_release_left_in_leveldb_are_read_beside_files(tmp_path):
+    log = open_log(tmp_path)
+    large_command_size = log.large_command_size
+    log.large_command_size = 1 << 30
     log.write(LogBatch(entries=ENTRIES[:4], term=1))
     assert not files(tmp_path)
-    log.may_use_files = lambda: True
+    log.large_command_size = large_command_size
     log.write(LogBatch(entries=ENTRIES[4:]))
     log.close()
     assert len(files(tmp_path)) == 1

@@ -4,14 +4,15 @@ import os
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.leveldb.batches import FORMAT, newest_batch
+from cluster.storage.state import state_store
 from cluster.storage.state.gaps.keeper import GapKeeper
 from cluster.storage.state.state_records import DATA, VOLUMES_FORMAT
-from cluster.storage.state.state_store import StateStore
 from cluster.storage.state.volumes import keeper
 from cluster.storage.state.volumes.records import Pointer, volume_key
 from cluster.storage.state.volumes.scan import FoundValue
@@ -19,7 +20,6 @@ from taskq.limits import MIB
 from taskq.primitives.pairs import pack_pair, unpack_pairs
 from tests.integration.storage.volumes import (
     GIB,
-    LIMITS,
     VALUE_SIZE,
     assert_holds,
     deletions,
@@ -80,14 +80,13 @@ def test_the_format_of_volumes_is_frozen(tmp_path):
     assert (tmp_path / "state/000001.volume").read_bytes() == b"a" * 100 + b"b" * 200
 
 
-def test_a_state_keeps_the_released_format_until_volumes_are_allowed(tmp_path):
-    state = StateStore.open(tmp_path / "state")
-    state.volumes.limits = LIMITS
-    write(state, payloads(range(5)))
+def test_payloads_that_an_old_release_left_in_leveldb_are_read_beside_volumes(tmp_path):
+    state = open_state(tmp_path)
+    with mock.patch.object(state_store, "FAMILIES", ()):
+        write(state, payloads(range(5)))
     assert head_format(state) == FORMAT
     assert not volume_paths(tmp_path)
 
-    state.may_use_volumes = lambda: True
     write(state, payloads(range(5, 8)) | deletions(range(2)))
     assert head_format(state) == VOLUMES_FORMAT
     assert state.volumes.live_size() == 3 * VALUE_SIZE
@@ -285,7 +284,6 @@ def test_a_received_state_replaces_the_volumes(tmp_path):
     received = {b"p1": b"1" + large, b"t": b"head", b"~1": b"2" + large, b"~2": b"3" + large}
     with DataDirectory.open(tmp_path, "n1") as directory:
         log, state = directory.open_stores()
-        state.may_use_volumes = lambda: True
         write(state, {b"p0": large})
         incoming = directory.begin_state(9, (1, 1), 0)
         for key, value in received.items():

@@ -31,7 +31,6 @@ def deletions(numbers: range) -> dict[bytes, None]:
 
 def open_state(root: Path) -> StateStore:
     state = StateStore.open(root / "state")
-    state.may_use_volumes = lambda: True
     state.volumes.limits = LIMITS
     return state
 

@@ -75,4 +75,4 @@ def test_the_blocking_face_says_what_it_returns():
         for name in public(face):
             if inspect.isfunction(method := inspect.getattr_static(face, name)):
                 assert "Async" not in str(inspect.signature(method)), name
-                assert "Async" not in method.__annotations__["return"], name
+                assert "Async" not in str(method.__annotations__["return"]), name

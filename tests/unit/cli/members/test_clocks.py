@@ -19,7 +19,6 @@ WHEN_MS = 1_800_000_000_000
             {"clock": ClockState.JUMPED, "clock_ahead_ms": 24 * HOUR_MS},
             "1 d ahead of the cluster's",
         ),
-        ({"clock": ClockState.AHEAD, "clock_ahead_ms": -HOUR_MS}, "1 h behind the cluster's"),
         ({"clock": "a later code"}, ""),
         (
             {"wall_set_wall_ms": WHEN_MS, "wall_set_by_ms": -HOUR_MS},

@@ -124,14 +124,13 @@ def test_a_copy_and_a_node_of_another_cluster_are_named(monkeypatch: pytest.Monk
         {"lag": 5_000, "match_index": 7},
         {"condition": "behind"},
         {"condition": "disk_full"},
-        {"state": "is being given the state"},
+        {"condition": "receiving"},
         {"role": "unreachable"},
     ],
 )
 def test_only_members_to_rely_on_are_counted(
     monkeypatch: pytest.MonkeyPatch, wrong: dict[str, Any]
 ) -> None:
-    """Also as nodes of version 0.1.0 tell it, which send no condition."""
     members = [member("n1", FOLLOWER), member("n2", LEADER), member("n3", FOLLOWER)]
     whole = told("n2", "n2", *members)
     assert said(asked(monkeypatch, whole, n2=whole)).startswith("All 3 nodes are healthy")

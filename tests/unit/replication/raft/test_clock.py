@@ -161,10 +161,8 @@ def test_the_wall_time_goes_back_at_once_from_level_2_on(secs: float) -> None:
     machine.wall -= secs
     clock.advance()
     assert off(machine, clock) == secs, "at level 1 it waits"
-    assert clock.ahead_ms == round(secs * 1000)
     clock.may_go_back = True
     assert off(machine, clock) == 0, "when the level is raised it is right at once"
-    assert clock.ahead_ms == 0
     run(machine, clock, 60)
     assert off(machine, clock) == 0
 
