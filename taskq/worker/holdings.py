@@ -22,11 +22,9 @@ _EXCLUSIVE_LOCK = re.compile(r"^lock:.* WRITE ", re.MULTILINE)
 _LOCK_WAIT = re.compile(r"-> \w+ +\w+ +\w+ +(\d+) \w+:\w+:(\d+) ")
 # The columns of /proc/net/tcp and /proc/net/unix that are read here. Those of UDP are as for TCP.
 _TCP_ADDRESS_COLUMN = 1
-_TCP_REMOTE_COLUMN = 2
 _TCP_STATE_COLUMN = 3
 _TCP_INODE_COLUMN = 9
 _UNIX_INODE_COLUMN = 6
-_TCP_ESTABLISHED = "01"
 _TCP_LISTENING = "0A"
 
 
@@ -37,9 +35,6 @@ class Holdings(NamedTuple):
     has_port: bool
     # The paths of the files on which they hold an exclusive lock.
     locked_files: set[str]
-    # The TCP ports of the servers to which they are connected. Such a server, for example a
-    # database, may hold a lock on their behalf.
-    server_ports: set[int]
     # The TCP and UDP ports on which they listen.
     ports: set[int]
 
@@ -60,7 +55,7 @@ def of_family(pid: int, shared_ports: Collection[int]) -> Holdings:
                     locked_files.add(target)
     exclusive_sockets = sockets.difference(_harmless_sockets(shared_ports))
     ports = _own_ports(exclusive_sockets)
-    return Holdings(bool(exclusive_sockets), locked_files, _server_ports(sockets), ports)
+    return Holdings(bool(exclusive_sockets), locked_files, ports)
 
 
 def waits_for_lock(pid: int, paths: Collection[str]) -> bool:
@@ -107,15 +102,6 @@ def _harmless_sockets(shared_ports: Collection[int]) -> Iterator[int]:
         is_unnamed = len(row) == _UNIX_INODE_COLUMN + 1  # a name would follow the inode
         if is_unnamed:
             yield int(row[_UNIX_INODE_COLUMN])
-
-
-def _server_ports(sockets: Collection[int]) -> set[int]:
-    """Returns the remote ports of the TCP connections with these inodes."""
-    return {
-        _port_of(row[_TCP_REMOTE_COLUMN])
-        for row in (*_table("tcp"), *_table("tcp6"))
-        if row[_TCP_STATE_COLUMN] == _TCP_ESTABLISHED and int(row[_TCP_INODE_COLUMN]) in sockets
-    }
 
 
 def _own_ports(sockets: Collection[int]) -> set[int]:

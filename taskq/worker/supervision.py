@@ -68,8 +68,6 @@ class Ready(NamedTuple):
     holds_port: bool = False
     # The paths of the files on which it holds an exclusive lock.
     locked_files: tuple[str, ...] = ()
-    # The TCP ports of the servers to which it is connected, the broker among them.
-    server_ports: tuple[int, ...] = ()
     # The TCP and UDP ports on which it listens.
     ports: tuple[int, ...] = ()
 
@@ -162,9 +160,7 @@ def report_ready() -> None:
     if not is_reloadable():
         return
     held = holdings.of_family(os.getpid(), _shared_ports)
-    _append(
-        Ready(held.has_port, tuple(held.locked_files), tuple(held.server_ports), tuple(held.ports))
-    )
+    _append(Ready(held.has_port, tuple(held.locked_files), tuple(held.ports)))
 
 
 def error_file_of(report_file: Path) -> Path:

@@ -5,7 +5,7 @@
                                       +-- blocked --> the old worker retires first
 
 A retired worker claims no new tasks, and exits when its running tasks have finished. A replacement
-is blocked if it needs a port or a lock that the old worker holds.
+is blocked if there is proof that it needs a port or a lock that the old worker holds.
 
 SIGHUP or `taskq reload` requests a reload. The latter is told the outcome, so its replacement also
 fails if it is not ready in time.
@@ -33,7 +33,6 @@ from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.client import Client
-from taskq.client.network.address import parse_url
 from taskq.errors import TaskqError
 from taskq.text.duration import duration_text
 from taskq.worker.supervision import Failed, Ready
@@ -236,9 +235,8 @@ class AppWorker:
         if not (old.is_serving or old.is_retired):
             self._retire(old)  # The old worker has failed, or is still starting.
         start = partial(self._start, is_replacement=old.is_serving)
-        broker_ports = [address.port for address in parse_url(self._url).addresses]
         try:
-            self._replacement = Replacement(old, start, broker_ports, self._timeout_secs)
+            self._replacement = Replacement(old, start, self._timeout_secs)
         except OSError as error:
             self._report_failure(f"Cannot start a new worker: {error}")
         else:
@@ -306,7 +304,9 @@ class AppWorker:
     def _abandon(self, replacement: Replacement, exit_status: int | None) -> None:
         """Ends a reload whose new worker has exited or has run out of time."""
         reason = _why_not_ready(replacement, exit_status)
-        if replacement.may_need_lock():
+        # A worker that hangs may wait for a lock that cannot be seen, such as one in a database.
+        is_hanging = exit_status is None and replacement.worker.report() is None
+        if is_hanging or replacement.has_opened_lock():
             old_pid = self._worker.process.pid
             reason += f" If it needs the old worker's lock, retire that with: kill -HUP {old_pid}"
         self._retire(self._end_replacement())

@@ -24,7 +24,6 @@ from taskq.cli.node_package import import_node_package
 from taskq.cli.terminal.quantity import list_text
 from taskq.compiled.choice import ROOT
 from taskq.installation import install_command
-from taskq.worker.supervision import REPORT_VARIABLE
 
 # A node checks its data folder at start-up, which takes a while if the folder is large.
 READY_TIMEOUT_SECS = 120.0
@@ -48,18 +47,13 @@ BROKER_MODULES = {
 # 1. Read the parameters from the last argument, which is a JSON list.
 # 2. Append `path` to `sys.path` if `extend` is true. Otherwise replace `sys.path` with `path`.
 # 3. Import taskq and call `gc.freeze`, so that garbage collection skips taskq's modules.
-# 4. In a worker, check that this version of taskq can write the start-up report that the parent
-#    waits for. After a rollback, the version may be too old. If so, delete the empty report file,
-#    which tells the parent to stop waiting.
-# 5. Call the function in `child.py` that `entry` names.
+# 4. Call the function in `child.py` that `entry` names.
 _BOOT = (
-    "import gc, importlib.util, json, os, sys; gc.disable(); "
+    "import gc, json, sys; gc.disable(); "
     "extend, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
     "sys.path[:] = (sys.path if extend else []) + path; "
     "from taskq.cli.local import child; "
     "gc.freeze(); gc.enable(); "
-    f"report = entry == 'worker' and os.environ.get('{REPORT_VARIABLE}'); "
-    "report and not importlib.util.find_spec('taskq.worker.supervision') and os.unlink(report); "
     "getattr(child, entry)(parent, arguments, scratch)"
 )
 

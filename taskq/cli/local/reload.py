@@ -56,7 +56,7 @@ def _wait_for_reload(data: Path, timeout_secs: float) -> str:
     except FileNotFoundError, ConnectionRefusedError:
         raise Failure(
             f"No `taskq up` with an app is running in {data.absolute()}. Name its data folder with"
-            " --data. If it is older than version 0.6, restart it."
+            " --data."
         ) from None
     except PermissionError:
         raise Failure(

@@ -8,31 +8,23 @@ A new worker may fail to start for two reasons, which need opposite responses:
 To tell them apart, this module compares the two workers' start-up reports. A `Ready` report lists
 the resources that a worker holds, and a `Failed` report says what went wrong.
 
-A port conflict aborts the start of the app, and may hide errors in the remaining code. To find
-them, a trial worker imports the whole app with other ports, and exits. This is a *rehearsal*. For
-`taskq reload`, it also runs the app's hooks.
+Only proof counts as a conflict, such as a lock request that the system has refused. Any other
+failure, and any other wait, leaves the old worker serving.
 
-Some conflicts can be proven, such as a lock request that the system has refused. Others can only be
-guessed from circumstances. A reload by SIGHUP acts on both kinds, and `taskq reload` only on proof.
+A port conflict aborts the start of the app, and may hide errors in the remaining code. To find
+them, a trial worker imports the whole app with other ports, runs its hooks, and exits. This is a
+*rehearsal*.
 """
 
 import os
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from taskq.cli.local.file_watch import FileWatch
 from taskq.cli.local.worker_process import ReloadableWorker
 from taskq.worker import holdings
-from taskq.worker.supervision import REHEARSE_HOOKS, REHEARSE_IMPORT, Failed, Ready
+from taskq.worker.supervision import Failed, Ready
 
-# A new worker is overdue once its start-up has taken this many times as long as the old worker's.
-LOCK_WAIT_FACTOR = 2
-# If a new worker is overdue by this long, and has opened a file that the old worker has locked, it
-# is probably waiting for that lock.
-LOCK_WAIT_SECS = 5.0
-# A lock may also be held in a server, such as PostgreSQL. The only evidence is that both workers
-# connected to the same server at start-up. That is weak evidence, so this wait is longer.
-SERVER_WAIT_SECS = 30.0
 # How long a worker may take to exit after it has reported a failure. A thread that the app has
 # started can keep it alive.
 EXIT_SECS = 3.0
@@ -41,16 +33,14 @@ EXIT_SECS = 3.0
 class Replacement:
     """Starts a new worker by calling `start`, and monitors it for conflicts with the `old` worker.
 
-    Connections to `broker_ports` are ignored, because every worker has them. `timeout_secs` is the
-    timeout of `taskq reload`, or None for a reload by SIGHUP. Raises OSError if the process cannot
-    be started.
+    `timeout_secs` is the timeout of `taskq reload`, or None for a reload by SIGHUP. Raises OSError
+    if the process cannot be started.
     """
 
     def __init__(
         self,
         old: ReloadableWorker,
         start: Callable[..., ReloadableWorker],
-        broker_ports: Collection[int],
         timeout_secs: float | None,
     ) -> None:
         self.timeout_secs = timeout_secs
@@ -65,7 +55,6 @@ class Replacement:
         # A `Ready` report lists a worker's ports and locks. An empty `Ready()` lists none.
         self._old_resources = report if isinstance(report, Ready) else Ready()
         self._locked_files = FileWatch(self._old_resources.locked_files)
-        self._server_ports = set(self._old_resources.server_ports).difference(broker_ports)
         self._is_blocked = False
         # Whether the message about a slow start has been logged.
         self.has_logged_slow_start = False
@@ -84,8 +73,7 @@ class Replacement:
     def rehearse(self) -> None:
         """Starts a rehearsal in place of the failed worker. Raises OSError if it cannot start."""
         self._has_rehearsed = True
-        rehearsal = REHEARSE_IMPORT if self.timeout_secs is None else REHEARSE_HOOKS
-        self.worker = self._start(rehearsal=rehearsal)
+        self.worker = self._start(is_rehearsal=True)
         self.restart_timeout()
 
     def restart_timeout(self) -> None:
@@ -93,19 +81,18 @@ class Replacement:
         self._timed_from = time.monotonic()
 
     def is_out_of_time(self) -> bool:
-        """Returns whether the new worker has used up the timeout of `taskq reload`."""
-        if self.timeout_secs is None:
-            return False
+        """Returns whether the new worker has used up its timeout, or has failed without exiting."""
         if isinstance(self.worker.report(), Failed):
             return self.worker.age_secs > self.worker.start_secs + EXIT_SECS
+        if self.timeout_secs is None:
+            return False
         return time.monotonic() > self._timed_from + self.timeout_secs
 
     def is_blocked(self) -> bool:
         """Returns whether a resource of the old worker makes the new worker fail or wait."""
         # Remember a conflict, because evidence such as a pid file vanishes with the old worker.
         if not self._is_blocked:
-            may_guess = self.timeout_secs is None
-            self._is_blocked = self._suggests_conflict() if may_guess else self._proves_conflict()
+            self._is_blocked = self._proves_conflict()
         return self._is_blocked
 
     def foreign_ports(self) -> set[int]:
@@ -113,10 +100,6 @@ class Replacement:
         report = self.worker.report()
         refused_ports = report.refused_ports if isinstance(report, Failed) else ()
         return set(refused_ports).difference(self._old_resources.ports)
-
-    def may_need_lock(self) -> bool:
-        """Returns whether circumstances suggest that the new worker needs the old worker's lock."""
-        return self.has_opened_lock() or self._shares_a_server()
 
     def lacks_old_resource(self) -> bool:
         """Returns whether the new worker is ready but lacks a port or a lock of the old worker."""
@@ -142,43 +125,24 @@ class Replacement:
         if report is None:
             locked_files = self._old_resources.locked_files
             return bool(locked_files) and holdings.waits_for_lock(self.worker.pid, locked_files)
-        if isinstance(report, Ready) or not self._was_refused(report):
-            return False
-        if report.is_port_in_use:
-            return not self.foreign_ports()  # These stay in use after the old worker has exited.
-        # Libraries such as DuckDB hide the system's refusal, but name the file in their own error.
-        names_locked_file = not set(report.named_files).isdisjoint(self._old_resources.locked_files)
-        return bool(report.existing_file) or report.was_refused_lock or names_locked_file
-
-    def _suggests_conflict(self) -> bool:
-        report = self.worker.report()
-        if isinstance(report, Failed):
-            return self._was_refused(report)
-        if report is not None:
-            return False  # The new worker is ready.
-        # There is no report yet, so the new worker is either slow or waiting for a lock.
-        overdue_secs = self.worker.age_secs - LOCK_WAIT_FACTOR * self._old.start_secs
-        if overdue_secs > LOCK_WAIT_SECS and self.has_opened_lock():
-            return True
-        return overdue_secs > SERVER_WAIT_SECS and self._shares_a_server()
-
-    def _shares_a_server(self) -> bool:
-        """Returns whether the new worker is connected to a server port that the old worker uses."""
-        if not self._server_ports:
-            return False
-        # `of_family` inspects the process and all its descendants.
-        new_resources = holdings.of_family(self.worker.pid, shared_ports=())
-        return bool(self._server_ports & new_resources.server_ports)
+        return isinstance(report, Failed) and self._was_refused(report)
 
     def _was_refused(self, failure: Failed) -> bool:
-        """Returns whether a port, a file or a lock of the old worker explains `failure`."""
+        """Returns whether `failure` shows that a port, file or lock of the old worker is needed."""
         if failure.is_port_in_use:
             # While a rehearsal is still to come, report no conflict: the code may be broken too.
-            return self._old_resources.holds_port and not self._may_rehearse()
+            if self._may_rehearse():
+                return False
+            # Foreign ports stay in use after the old worker has exited.
+            return self._old_resources.holds_port and not self.foreign_ports()
         if failure.existing_file:  # The app could not create this file, because it already exists.
             return self._was_written_at_old_start(failure.existing_file)
         # `may_be_locked_out` means that a lock conflict could have caused the worker's exception.
-        return failure.may_be_locked_out and self.has_opened_lock()
+        if not (failure.may_be_locked_out and self.has_opened_lock()):
+            return False
+        # Libraries such as DuckDB hide the system's refusal, but name the file in their own error.
+        named_locks = set(failure.named_files).intersection(self._old_resources.locked_files)
+        return failure.was_refused_lock or bool(named_locks)
 
     def _was_written_at_old_start(self, path: str) -> bool:
         """Returns whether a file, such as a pid file, was written while the old worker started."""

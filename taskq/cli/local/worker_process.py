@@ -78,7 +78,7 @@ class ReloadableWorker(WorkerProcess):
     - `scratch`: the folder in which the worker writes its start-up report.
     - `node_id`: the node of this machine, or "" if this machine runs all nodes.
     - `is_replacement`: whether an older worker is still running tasks.
-    - `rehearsal`: a value of `supervision.REHEARSAL_VARIABLE`, if the worker only tests the app.
+    - `is_rehearsal`: whether the worker only tests the app and its hooks, and then exits.
     """
 
     def __init__(
@@ -90,15 +90,13 @@ class ReloadableWorker(WorkerProcess):
         *,
         node_id: str,
         is_replacement: bool,
-        rehearsal: str = "",
+        is_rehearsal: bool = False,
     ) -> None:
         # On a restart, `scratch` may be gone, because the system removes old temporary files.
         scratch.mkdir(mode=0o700, exist_ok=True)
         self._report_file = scratch / f"worker-{uuid.uuid4().hex}"
         self._report_file.touch()
         self._report: Ready | Failed | None = None
-        # False if the worker runs an old taskq version that does not support retirement.
-        self._can_retire = True
         self._retired_at: float | None = None
         # Whether SIGHUP was sent before the worker was ready. At that stage, the signal may be
         # ignored because of `nohup`, or be caught by a handler that the app has installed.
@@ -112,7 +110,7 @@ class ReloadableWorker(WorkerProcess):
             supervision.REPORT_VARIABLE: str(self._report_file),
             supervision.PARENT_VARIABLE: str(os.getpid()),
             supervision.REPLACEMENT_VARIABLE: "1" if is_replacement else "",
-            supervision.REHEARSAL_VARIABLE: rehearsal,
+            supervision.REHEARSAL_VARIABLE: supervision.REHEARSE_HOOKS if is_rehearsal else "",
             supervision.NODE_VARIABLE: node_id,
         }
         super().__init__(arguments, url, folder, variables)
@@ -135,13 +133,8 @@ class ReloadableWorker(WorkerProcess):
         """Returns the worker's start-up report, or None if the worker has not written it yet."""
         if self._report is not None:
             return self._report
-        try:
+        with contextlib.suppress(FileNotFoundError):  # The system removes old temporary files.
             self._report = supervision.read_report(self._report_file)
-        except FileNotFoundError:
-            # The child deletes the file if its taskq version is too old to write a report (see
-            # `process._BOOT`). Assume that such a worker is ready.
-            self._report = Ready()
-            self._can_retire = False
         if self._report is not None:
             self.start_secs = self.age_secs
             self._report_file.unlink(missing_ok=True)
@@ -188,7 +181,7 @@ class ReloadableWorker(WorkerProcess):
             self.kill()  # The worker is stuck in start-up, so no task is interrupted.
 
     def _send_retirement(self) -> None:
-        if sys.platform != "win32" and self._can_retire:
+        if sys.platform != "win32":
             self._process.send_signal(signal.SIGHUP)
         else:
             super().terminate()

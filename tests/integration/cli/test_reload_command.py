@@ -14,6 +14,7 @@ from tests.integration.cli.test_up_reload import (
     AWAITED_LOCK,
     HANG,
     LOCK,
+    OPTIONAL_LOCK,
     PID_FILE,
     PORT,
     THREADS,
@@ -29,7 +30,6 @@ from tests.unit.cli.documented import check
 # Each test starts several workers, one after the other.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 
-OPTIONAL_LOCK = f"try:\n    {LOCK}\nexcept BlockingIOError:\n    pass\n"
 # Like DuckDB, this raises an error of its own, whose cause is not the system's refusal.
 NAMED_LOCK = f"""
 import contextlib
@@ -107,6 +107,7 @@ def test_broken_code_that_opens_the_lock_file_leaves_the_old_worker_serving(site
     code, output = site.run_reload_command("hangs", "--timeout=2s")
     assert code == 1
     assert "The new worker was not ready after 2 s" in output
+    assert f"kill -HUP {old}" in output
     site.until(lambda: site.workers() == {old})
     assert serving_release(site) == "r1"
 
@@ -138,7 +139,7 @@ def test_a_broken_hook_behind_a_port_leaves_the_old_worker_serving(
     assert serving_release(site) == "r2"
 
 
-def test_a_rehearsal_runs_and_ends_the_hooks_for_the_command_but_not_for_sighup(site):
+def test_a_rehearsal_runs_and_ends_the_hooks_for_the_command_and_for_sighup(site):
     start = PORT.format(port=free_port()) + LOGGED_HOOK
     for release in ("r1", "r2", "r3"):
         write(site, release, start)
@@ -149,7 +150,7 @@ def test_a_rehearsal_runs_and_ends_the_hooks_for_the_command_but_not_for_sighup(
     site.reload("r3")
     site.wait_for_log("Tasks: ", 3)
     assert (site.home / "r2/hooks.log").read_text() == "start stop start stop "
-    assert (site.home / "r3/hooks.log").read_text() == "start "
+    assert (site.home / "r3/hooks.log").read_text() == "start stop start "
 
 
 def test_a_port_of_another_program_leaves_the_old_worker_serving(site):

@@ -12,7 +12,6 @@ from urllib.request import urlopen
 import pytest
 
 from chaos.ports import free_port
-from chaos.postgres import Postgres
 from taskq import outbox
 from tests.integration.cli.deployed_site import MANAGE, DeployedSite
 
@@ -184,6 +183,15 @@ def test_the_new_worker_takes_over_the_ports_for_probes_and_metrics(site):
 PORT = 'held = socket.create_server(("127.0.0.1", {port}))'
 LOCK = 'held = open("../lock", "w"); fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)'
 AWAITED_LOCK = 'held = open("../lock", "w"); fcntl.lockf(held, fcntl.LOCK_EX)'
+OPTIONAL_LOCK = f"try:\n    {LOCK}\nexcept BlockingIOError:\n    pass\n"
+RETRIED_LOCK = f"""
+while True:
+    try:
+        {LOCK}
+        break
+    except BlockingIOError:
+        time.sleep(0.1)
+"""
 PID_FILE = 'import atexit; open("../pid", "x").close(); atexit.register(os.unlink, "../pid")'
 
 
@@ -225,34 +233,41 @@ def test_an_app_that_starts_without_its_port_gets_it_afterwards(site):
 
 
 @pytest.mark.thorough
-def test_an_app_that_waits_for_a_lock_in_a_server_can_reload(site):
-    with Postgres(fsync=False) as postgres:
-        locking = (
-            f"import psycopg; held = psycopg.connect({postgres.url()!r});"
-            " held.execute('SELECT pg_advisory_lock(1)')"
-        )
-        for release in ("r1", "r2"):
-            write(site, release, locking)
-        site.start("r1", "shop:app", THREADS)
-        site.deploy("r2")
-        assert serving_release(site) == "r2"
+def test_a_wait_without_proof_lasts_until_the_operator_retires_the_old_worker(site):
+    for release in ("r1", "r2"):
+        write(site, release, RETRIED_LOCK)
+    site.start("r1", "shop:app", THREADS)
+    (old,) = site.workers()
+
+    site.reload("r2")
+    site.wait_for_log(f"kill -HUP {old}")
+    assert serving_release(site) == "r1"
+
+    os.kill(old, signal.SIGHUP)
+    site.until(lambda: old not in site.workers())
+    assert serving_release(site) == "r2"
 
 
-def test_a_mistake_after_the_opening_of_a_port_leaves_the_old_worker_serving(site):
+@pytest.mark.parametrize(
+    ("mistake", "error"),
+    [
+        pytest.param("import not_installed", "not_installed", id="import"),
+        pytest.param(in_hook("time.slep(0)"), "has no attribute 'slep'", id="hook"),
+    ],
+)
+def test_a_mistake_after_the_opening_of_a_port_leaves_the_old_worker_serving(site, mistake, error):
     holding = PORT.format(port=free_port())
     write(site, "r1", holding)
-    write(site, "broken", f"{holding}\nimport not_installed")
+    write(site, "broken", f"{holding}\n{mistake}")
     site.start("r1", "shop:app", "--preload")
     assert "The old worker keeps serving" in site.deploy_broken("broken")
-    assert "not_installed" in site.up.log
+    assert error in site.up.log
     assert serving_release(site) == "r1"
 
 
-@pytest.mark.thorough
 def test_an_app_that_can_do_without_its_lock_is_not_retired_for_broken_code(site):
-    optional = f"try:\n    {LOCK}\nexcept BlockingIOError:\n    pass\n"
-    write(site, "r1", optional)
-    write(site, "broken", f"{optional}import not_installed")
+    write(site, "r1", OPTIONAL_LOCK)
+    write(site, "broken", f"{OPTIONAL_LOCK}raise RuntimeError('no settings')")
     site.start("r1", "shop:app", THREADS)
     assert "The old worker keeps serving" in site.deploy_broken("broken")
     assert serving_release(site) == "r1"

@@ -1,7 +1,6 @@
 """Which failures of a new worker are blamed on what the old worker holds."""
 
 import errno
-import sqlite3
 import sys
 from contextlib import closing
 from unittest import mock
@@ -20,31 +19,25 @@ def caused_by(cause):
     return error
 
 
-def sqlite_busy():
-    error = sqlite3.OperationalError()
-    error.sqlite_errorcode = sqlite3.SQLITE_BUSY
-    return error
-
-
-def replace(held, report, age_secs=0.0, timeout_secs=None):
+def replace(held, report):
     old = mock.Mock(report=lambda: held, start_secs=1.0, started_wall=0.0)
-    new = mock.Mock(report=lambda: report, age_secs=age_secs)
-    return closing(Replacement(old, lambda **_: new, broker_ports=(), timeout_secs=timeout_secs))
+    new = mock.Mock(report=lambda: report)
+    return closing(Replacement(old, lambda **_: new, timeout_secs=None))
 
 
 @pytest.mark.parametrize(
     ("error", "is_conflict"),
     [
         (caused_by(BlockingIOError(errno.EAGAIN, "")), True),
-        (TimeoutError("of filelock"), True),
-        (SystemExit("another instance runs"), True),
-        (sqlite_busy(), True),
+        (TimeoutError("timed out"), False),
+        (SystemExit("another instance runs"), False),
+        (RuntimeError("SECRET_KEY is not set"), False),
         (caused_by(ConnectionRefusedError(errno.ECONNREFUSED, "")), False),
         (FileNotFoundError(errno.ENOENT, ""), False),
         (ImportError("Resource temporarily unavailable"), False),
     ],
 )
-def test_a_failure_counts_only_after_the_locked_file_was_opened(error, is_conflict, tmp_path):
+def test_only_a_refusal_after_the_locked_file_was_opened_counts(error, is_conflict, tmp_path):
     lock = tmp_path / "lock"
     lock.touch()
     with replace(Ready(locked_files=(str(lock),)), failure_of(error)) as replacement:
@@ -69,33 +62,6 @@ def test_a_port_in_use_counts_only_if_the_old_worker_has_one(holds_port, error, 
         assert replacement.is_blocked() == is_conflict
 
 
-def test_a_start_that_hangs_elsewhere_is_not_blamed_on_a_lock(tmp_path):
-    lock = tmp_path / "lock"
-    lock.touch()
-    with replace(Ready(locked_files=(str(lock),)), None, age_secs=600) as replacement:
-        assert not replacement.is_blocked()
-        lock.read_text()
-        assert replacement.is_blocked()
-
-
-@pytest.mark.parametrize(
-    ("report", "is_conflict"),
-    [
-        (failure_of(caused_by(BlockingIOError(errno.EAGAIN, ""))), True),
-        (failure_of(RuntimeError("SECRET_KEY is not set")), False),
-        (failure_of(TimeoutError("timed out")), False),
-        (None, False),
-    ],
-)
-def test_taskq_reload_blames_a_lock_only_if_it_was_refused(report, is_conflict, tmp_path):
-    lock = tmp_path / "lock"
-    lock.touch()
-    held = Ready(locked_files=(str(lock),))
-    with replace(held, report, age_secs=600, timeout_secs=60) as replacement:
-        lock.read_text()
-        assert replacement.is_blocked() == is_conflict
-
-
 @pytest.mark.parametrize(
     ("error_class", "message", "is_conflict"),
     [
@@ -108,7 +74,7 @@ def test_taskq_reload_blames_a_lock_only_if_it_was_refused(report, is_conflict, 
         (ValueError, "Unknown mode for link/shop.db", False),
     ],
 )
-def test_taskq_reload_blames_a_lock_if_the_error_names_its_file(
+def test_a_lock_is_blamed_if_the_error_names_its_file(
     error_class, message, is_conflict, tmp_path, monkeypatch
 ):
     locked = tmp_path / "my data/shop.db"
@@ -118,16 +84,16 @@ def test_taskq_reload_blames_a_lock_if_the_error_names_its_file(
     (tmp_path / "shop.db").touch()  # Another file of the same name.
     monkeypatch.chdir(tmp_path)
     report = failure_of(caused_by(error_class(message.format(folder=tmp_path))))
-    with replace(Ready(locked_files=(str(locked),)), report, timeout_secs=60) as replacement:
+    with replace(Ready(locked_files=(str(locked),)), report) as replacement:
         assert not replacement.is_blocked()
         locked.read_text()
         assert replacement.is_blocked() == is_conflict
 
 
 @pytest.mark.parametrize(("refused_ports", "is_conflict"), [((9000,), True), ((9000, 80), False)])
-def test_taskq_reload_blames_only_the_ports_of_the_old_worker(refused_ports, is_conflict):
+def test_only_the_ports_of_the_old_worker_are_blamed(refused_ports, is_conflict):
     held = Ready(holds_port=True, ports=(9000,))
     report = Failed(is_port_in_use=True, refused_ports=refused_ports)
-    with replace(held, report, timeout_secs=60) as replacement:
+    with replace(held, report) as replacement:
         replacement.rehearse()
         assert replacement.is_blocked() == is_conflict
