@@ -1,6 +1,6 @@
 """Sends requests to one S3 bucket through botocore, on behalf of `bucket.py`.
 
-It retries transient failures, and turns errors into messages that tell the user what to do.
+botocore retries transient failures. This module turns errors into messages that say what to do.
 Credentials, endpoint and region are configured in the same way as for Amazon's own tools.
 """
 
@@ -18,10 +18,11 @@ if TYPE_CHECKING:
     from botocore.client import BaseClient
 
 CONNECT_SECS = 10
-# The default for AWS_MAX_ATTEMPTS. The pause between attempts doubles from 1 s to `PAUSE_SECS_MAX`.
-# All pauses add up to 95 s, which is long enough for a server to restart.
-ATTEMPTS = 15
-PAUSE_SECS_MAX = 8
+# The default for AWS_MAX_ATTEMPTS. botocore's pauses are random, and begin with milliseconds. This
+# many attempts give a server about 90 s to restart, even if the pauses turn out short.
+ATTEMPTS = 25
+# The user is warned when this attempt fails. Fewer failures are too common to deserve a warning.
+_WARNED_ATTEMPT = 3
 # The timeout of "hasty" requests, which clean up after a failure. It is short because the user may
 # be waiting after Ctrl-C.
 HASTY_SECS = 5
@@ -29,10 +30,6 @@ HASTY_SECS = 5
 DENIED = ("AccessDenied", "403")
 # The end of the error message for a response that does not follow the S3 protocol.
 NOT_S3 = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
-
-# The HTTP statuses and error codes that are worth a retry. 520 to 524 come from Cloudflare.
-_TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504, *range(520, 525))
-_TRANSIENT_CODES = ("BadDigest", "RequestTimeout", "SlowDown", "Throttling", "ThrottlingException")
 
 _CREDENTIALS = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 _REGION = "Set AWS_REGION to the region of the bucket"
@@ -158,8 +155,8 @@ class Service:
                 attempts = session.get_config_variable("max_attempts") or ATTEMPTS
                 timeouts = {"connect_timeout": CONNECT_SECS}
             config = Config(
-                # Turn off botocore's own retries. `_pause` decides about retries instead.
-                retries={"mode": "standard", "total_max_attempts": 1},
+                # These retries end when a response begins. `bucket.py` resumes a broken download.
+                retries={"mode": "standard", "total_max_attempts": attempts},
                 # Many servers refuse the checksums that botocore sends by default, or store them as
                 # part of the object. They are not needed, because each uploaded part has
                 # Content-MD5, and a backup has its own checksums.
@@ -169,11 +166,14 @@ class Service:
             )
             client = session.create_client("s3", config=config)
             self._clients[hasty] = client
-            # botocore calls this handler after each attempt, to ask whether it should retry.
-            client.meta.events.register_last("needs-retry.s3", partial(self._pause, attempts))
+            if attempts > _WARNED_ATTEMPT:
+                # botocore emits this event after each attempt. The handler only observes it.
+                client.meta.events.register(
+                    "needs-retry.s3", partial(self._warn_of_retry, attempts)
+                )
         return self._clients[hasty]
 
-    def _pause(
+    def _warn_of_retry(
         self,
         attempts_max: int,
         *,
@@ -181,37 +181,19 @@ class Service:
         response: Any,
         caught_exception: Exception | None,
         **_: object,
-    ) -> float | None:
-        """Returns the seconds that botocore should wait before a retry, or None for no retry.
-
-        This replaces botocore's own pauses, which are random, can be very short, and differ between
-        its versions.
-        """
-        if attempts >= attempts_max:
-            return None
-        reason = _transient_failure(response, caught_exception)
-        if not reason:
-            return None
-        if attempts == 2:  # A single failure is too common to deserve a warning.
-            self._warn(f"{self.url('')}: {reason}. Trying up to {attempts_max} times.")
-        pause_secs: int = 2 ** (attempts - 1)
-        return min(pause_secs, PAUSE_SECS_MAX)
-
-
-def _transient_failure(response: Any, error: Exception | None) -> str:
-    """Describes a failure that is worth a retry. Returns "" for any other outcome."""
-    if error is not None:
-        text, code = _describe_local_error(error)
-        # `BROKEN` means a failed connection. A server that stops during the TLS handshake causes an
-        # SSL error instead, whose text contains "EOF".
-        is_transient = code == BROKEN or "EOF" in str(error)
-        return text if is_transient else ""
-    http_response, parsed_body = response
-    status = http_response.status_code
-    code = parsed_body.get("Error", {}).get("Code")
-    if status in _TRANSIENT_STATUSES or code in _TRANSIENT_CODES:
-        return f"the server answers with {code or status}"
-    return ""
+    ) -> None:
+        """Says why a request keeps failing, because its error may be minutes away."""
+        if attempts != _WARNED_ATTEMPT:
+            return
+        if caught_exception is not None:
+            reason, _code = _describe_local_error(caught_exception)
+        else:
+            http_response, body = response
+            if "Error" not in body:
+                return
+            code = body["Error"].get("Code") or http_response.status_code
+            reason = f"the server answers with {code}"
+        self._warn(f"{self.url('')}: {reason}. Trying up to {attempts_max} times.")
 
 
 def _describe_local_error(error: Exception) -> tuple[str, str]:

@@ -2,6 +2,7 @@
 
 import io
 import os
+import random
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
@@ -13,7 +14,7 @@ from urllib3.exceptions import ProtocolError
 from taskq.backup import bucket, series
 from taskq.backup.bucket import Bucket
 from taskq.backup.file_format import END_SIZE
-from taskq.backup.s3_service import Service
+from taskq.backup.s3_service import ATTEMPTS, Service
 from taskq.backup.store import StoreError
 from taskq.limits import MIB
 
@@ -243,32 +244,63 @@ def test_errors_in_the_settings(monkeypatch, name, value, advice):
         Bucket(Service("bucket"), "").delete("a")
 
 
-@pytest.mark.parametrize(
-    ("failure", "is_passing"),
-    [
-        (lambda: refusal("ServiceUnavailable", 503), True),
-        (lambda: refusal("TooManyRequests", 429), True),
-        (lambda: refusal("RequestTimeout"), True),
-        (lambda: answer("<html><body>Sorry</body></html>", 502), True),
-        (lambda: answer("no healthy upstream", 503), True),
-        (lambda: EndpointConnectionError(endpoint_url=ENDPOINT), True),
-        (lambda: SSLError(endpoint_url=ENDPOINT, error="UNEXPECTED_EOF_WHILE_READING"), True),
-        (lambda: SSLError(endpoint_url=ENDPOINT, error="unknown CA"), False),
-        (lambda: refusal("AccessDenied", 403), False),
-    ],
-)
-def test_a_request_outlasts_a_minute_without_the_server(
-    store, server, monkeypatch, failure, is_passing
-):
-    pauses, warnings = [], []
+@pytest.fixture
+def retries(store, monkeypatch):
+    """Turns on the default retries, and records their pauses and warnings instead of waiting."""
+    recorded = SimpleNamespace(pauses=[], warnings=[])
     monkeypatch.delenv("AWS_MAX_ATTEMPTS")
     monkeypatch.setattr(store._service, "_clients", {})
-    monkeypatch.setattr(store._service, "_warn", warnings.append)
-    monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=pauses.append))
-    server.answers = [failure() for _ in range(15 if is_passing else 1)]
+    monkeypatch.setattr(store._service, "_warn", recorded.warnings.append)
+    monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=recorded.pauses.append))
+    state = random.getstate()
+    random.seed(0)  # botocore draws its pauses from the global generator.
+    yield recorded
+    random.setstate(state)
+
+
+@pytest.mark.parametrize(
+    ("failure", "reason"),
+    [
+        (lambda: refusal("ServiceUnavailable", 503), "ServiceUnavailable"),
+        (lambda: refusal("SlowDown", 503), "SlowDown"),
+        (lambda: refusal("RequestTimeout"), "RequestTimeout"),
+        (lambda: answer("<html><body>Sorry</body></html>", 502), "502"),
+        (lambda: answer("no healthy upstream", 503), "503"),
+        (lambda: EndpointConnectionError(endpoint_url=ENDPOINT), "AWS_ENDPOINT_URL"),
+        (lambda: SSLError(endpoint_url=ENDPOINT, error="unknown CA"), "AWS_CA_BUNDLE"),
+    ],
+)
+def test_a_request_outlasts_a_restart_of_the_server_and_warns_once(
+    store, server, retries, failure, reason
+):
+    server.answers = [failure() for _ in range(ATTEMPTS)]
+    with pytest.raises(StoreError, match=reason):
+        store.delete("a")
+    assert sum(retries.pauses) > 90
+    (warning,) = retries.warnings
+    assert reason in warning
+
+
+def test_a_refusal_is_not_retried(store, server, retries):
+    server.answers = [refusal("AccessDenied", 403)]
     with pytest.raises(StoreError):
         store.delete("a")
-    assert (sum(pauses), len(warnings)) == ((95, 1) if is_passing else (0, 0))
+    assert retries.pauses == []
+
+
+def test_a_retried_part_is_sent_whole_without_a_warning(store, server, retries):
+    bodies = []
+
+    def read_body(request, **_):
+        bodies.append(request.body.read())
+
+    events = store._service._client(hasty=False).meta.events
+    events.register_first("before-send.s3.UploadPart", read_body)
+    failures = [refusal("InternalError", 500), EndpointConnectionError(endpoint_url=ENDPOINT)]
+    server.answers = [*begun(), *failures, answer(etag=1), answer(status=404), answer("<R/>")]
+    write(store, CONTENT)
+    assert bodies == [CONTENT] * 3
+    assert retries.warnings == []
 
 
 def test_archived_backups_count_but_those_of_an_unknown_cluster_stay(store, server):
