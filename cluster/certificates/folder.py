@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from cluster.certificates.authority import Authority, Pair
 from cluster.certificates.certificate import Certificate, read_certificates
+from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 
 AUTHORITY = "ca"
 
@@ -171,14 +172,21 @@ def _load_or_create_authority(folder: Path) -> tuple[Authority, bool]:
     if not all(files_exist):
         raise NotIssued(f"{folder} has only one of ca.pem and ca.key, and signing needs both")
     try:
-        pair = Pair(certificate=cert_file.read_bytes(), key=key_file.read_bytes())
-        authority = Authority(pair)
+        certificate = _read_pem(cert_file, CERTIFICATE)
+        authority = Authority(Pair(certificate, _read_pem(key_file, PRIVATE_KEY)))
         validity_problem = read_certificates(cert_file)[0].outside(datetime.now(UTC))
         if validity_problem:
             raise ValueError(validity_problem)
         return authority, False
     except ValueError as error:
         raise NotIssued(f"{cert_file} and {key_file} cannot sign certificates: {error}") from error
+
+
+def _read_pem(path: Path, wanted: str) -> bytes:
+    try:
+        return pem_of(path.read_bytes(), wanted)
+    except NotPem as error:
+        raise ValueError(f"{path.name} {error}") from None
 
 
 def _store_authority(folder: Path, authority: Authority) -> None:

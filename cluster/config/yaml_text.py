@@ -42,6 +42,8 @@ _Loader.yaml_implicit_resolvers = {
 def parse_yaml(content: str, name: str) -> Layer:
     """Parses the content of the file `name`. Errors are recorded in the layer's `mistakes`."""
     layer = Layer()
+    # A file that was concatenated from several can have byte order marks in the middle.
+    content = re.sub(r"\r\n?", "\n", content).replace("\ufeff", "")
     content = _IPV6.sub(r'\1"\2"', content)
     try:
         # Replace Unicode spaces such as the no-break space, which YAML treats as part of a word.

@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from cluster.certificates.authority import Authority
+from cluster.certificates.certificate import load_certificates
 from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from taskq.client.network.tls import ClientTls, TlsFiles
@@ -20,8 +21,11 @@ SAVED = {
     "as it is": lambda raw: raw,
     "crlf": lambda raw: raw.replace(b"\n", b"\r\n"),
     "cr": lambda raw: raw.replace(b"\n", b"\r"),
+    "crlf converted twice": lambda raw: raw.replace(b"\n", b"\r\r\n"),
+    "no final line end": lambda raw: raw.rstrip(),
     "mark": lambda raw: b"\xef\xbb\xbf" + raw,
     "utf-16": lambda raw: raw.decode().encode("utf-16"),
+    "utf-16 big-endian": lambda raw: f"\ufeff{raw.decode()}".encode("utf-16-be"),
     "indented": lambda raw: b"".join(b"    " + line for line in raw.splitlines(True)),
     "text before": lambda raw: b"Bag Attributes\n    friendlyName: caf\xe9\n" + raw,
     "one line": lambda raw: raw.replace(b"\n", b"\\n"),
@@ -40,12 +44,48 @@ def test_nodes_and_clients_take_files_however_they_were_saved(tmp_path: Path, ho
     assert len(ClientTls(files, TlsFiles(), {}).context().get_ca_certs()) == 1
 
 
-def test_two_authorities_of_which_the_second_has_a_mark_of_its_own(tmp_path: Path) -> None:
-    """OpenSSL alone would pass over the second, and tell nobody."""
-    marked = b"\xef\xbb\xbf" + AUTHORITY.pair.certificate
-    (tmp_path / "ca.pem").write_bytes(marked + b"\xef\xbb\xbf" + Authority.new().pair.certificate)
-    context = ClientTls(TlsFiles(str(tmp_path / "ca.pem")), TlsFiles(), {}).context()
-    assert len(context.get_ca_certs()) == 2
+SECOND = Authority.new().pair.certificate
+
+
+def trusted_count(folder: Path, content: bytes) -> int:
+    (folder / "ca.pem").write_bytes(content)
+    context = ClientTls(TlsFiles(str(folder / "ca.pem")), TlsFiles(), {}).context()
+    return len(context.get_ca_certs())
+
+
+@pytest.mark.parametrize("first", SAVED)
+def test_concatenated_files_lose_no_certificate(tmp_path: Path, first: str) -> None:
+    """OpenSSL alone would skip a second certificate that is indented or has a mark."""
+    for second, save in SAVED.items():
+        content = SAVED[first](AUTHORITY.pair.certificate) + save(SECOND)
+        assert trusted_count(tmp_path, content) == 2, second
+        assert len(load_certificates(tmp_path / "ca.pem")) == 2, second
+
+
+@pytest.mark.parametrize(
+    "damaged",
+    [
+        pytest.param(SECOND[1:], id="missing dash"),
+        pytest.param(SECOND.replace(b"-----", "——-".encode()), id="typographic dashes"),
+        pytest.param(SECOND.replace(b"\n", b" "), id="spaces for line ends"),
+        pytest.param(b"ca: " + SECOND, id="text on the first line"),
+        pytest.param(SECOND.partition(b"\n")[2], id="no first line"),
+        pytest.param(SECOND[:200], id="truncated"),
+        pytest.param(SECOND.replace(b"\n", b"\n\n"), id="empty lines"),
+    ],
+)
+def test_a_damaged_certificate_is_refused_instead_of_skipped(
+    tmp_path: Path, damaged: bytes
+) -> None:
+    intact = AUTHORITY.pair.certificate
+    for content in (intact + damaged, damaged + b"\n" + intact):
+        with pytest.raises(ValueError, match=r"ca\.pem"):
+            trusted_count(tmp_path, content)
+
+
+def test_a_certificate_that_is_commented_out_is_not_trusted(tmp_path: Path) -> None:
+    comment = b"".join(b"# " + line for line in SECOND.splitlines(keepends=True))
+    assert trusted_count(tmp_path, comment + AUTHORITY.pair.certificate) == 1
 
 
 CERT = x509.load_pem_x509_certificate(PAIR.certificate)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import BinaryIO
 
 from taskq.cli.command import warn
-from taskq.text.encoding import NotText, decode
+from taskq.text.encoding import NOT_TEXT
 from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, codec_of
 
 
@@ -28,16 +28,8 @@ def _problem_of(payload: bytes) -> str:
         JSON.decode(payload)
     except RecursionError:
         return "is JSON that is nested too deeply"
-    except UnicodeDecodeError as error:
-        return _encoding_problem(payload) or f"is not valid JSON: {error}"
+    except UnicodeDecodeError:
+        return NOT_TEXT
     except ValueError as error:
         return f"is not valid JSON: {error}"
-    return ""
-
-
-def _encoding_problem(payload: bytes) -> str:
-    try:
-        decode(payload)
-    except NotText as error:
-        return str(error)
     return ""

@@ -46,6 +46,7 @@ from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
 from taskq.primitives import slices
 from taskq.text.duration import duration_text
+from taskq.text.encoding import decode
 from taskq.typed.codec import JSON
 
 
@@ -353,12 +354,10 @@ def _encode_value(argument: str | None, is_text: bool, size_max: int) -> bytes:
     try:
         if len(data) > input_size_max:
             raise ValueError(too_large)
-        text = data.decode("utf-8-sig")
+        text = decode(data)
         value = JSON.encode(text if is_text else parse_value(text, "; for a string, pass --text"))
         if len(value) > size_max:
             raise ValueError(too_large)
-    except UnicodeDecodeError:
-        raise click.BadParameter("is not UTF-8 text", param_hint="VALUE") from None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="VALUE") from None
     return value

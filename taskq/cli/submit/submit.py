@@ -176,7 +176,7 @@ def submit_command(
         warn_unless_json(file, payload, options["headers"])
     with connected(url, request_timeout) as client:
         if is_function:
-            arguments = _function_arguments(json_args, None if file is None else payload)
+            arguments = _function_arguments(json_args, file, payload)
             spec = _function_spec(client, GetFunction(queue, name), arguments, explicit_options)
         if spec is None:
             handle = client.submit(queue, payload, name=name, **options)
@@ -216,14 +216,15 @@ def _check_source(
 
 
 def _function_arguments(
-    json_args: str | None, file_content: bytes | None
+    json_args: str | None, file: BinaryIO | None, file_content: bytes
 ) -> list[Any] | dict[str, Any]:
-    if file_content is None:
+    if file is None:
         return {} if json_args is None else json_arguments(json_args)
     try:
         return parse_arguments(decode(file_content))
     except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--file") from None
+        option = f"--file {getattr(file, 'name', '-')}"
+        raise click.BadParameter(str(error), param_hint=option) from None
 
 
 def _function_spec(

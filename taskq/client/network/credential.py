@@ -68,8 +68,8 @@ class Credential:
                 key = trimmed(decode(file.read(FILE_SIZE_MAX)))
         except OSError as error:
             raise ValueError(f"{label} cannot be read: {error.strerror or error}") from None
-        except NotText:
-            raise ValueError(f"{label} contains no key") from None
+        except NotText as error:
+            raise ValueError(f"{label} {error}") from None
         if not key.isascii():
             raise ValueError(f"{label} contains no key")
         return _checked(key, label)

@@ -37,6 +37,13 @@ def test_keys_with_what_files_and_docker_add(tmp_path: Path) -> None:
         assert Credential(None, {KEY_VARIABLE: f'"@{file}"'}).now() == "the-key"
 
 
+def test_a_key_file_in_a_code_page_is_to_be_saved_as_utf_8(tmp_path: Path) -> None:
+    file = tmp_path / "mailer.key"
+    file.write_text("“the-key”", "cp1252")
+    with pytest.raises(ValueError, match=r"mailer\.key .*save it as UTF-8"):
+        Credential(None, {KEY_VARIABLE: f"@{file}"})
+
+
 def test_a_key_file_in_the_home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "key").write_text("the-key\n")

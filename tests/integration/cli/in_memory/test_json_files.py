@@ -14,7 +14,7 @@ GOOD = '{"kwargs": {"region": "Köln"}}'
     [
         ("a.json", b'{"args": [],\n}', "a.json is not valid JSON: Illegal trailing comma"),
         ("a.JSON", "{,}".encode("utf-16"), "a.JSON is not valid JSON"),
-        ("a.json", GOOD.encode("cp1252"), "a.json is not UTF-8 text (byte 0xf6 in line 1)"),
+        ("a.json", GOOD.encode("cp1252"), "a.json is not UTF-8 text: save it as UTF-8"),
         ("a.json", b"[" * 65_000, "nested too deeply"),  # more than a stack of 8 MiB holds
         ("a.json", GOOD.encode("utf-8-sig"), ""),
         ("a.json", GOOD.encode("utf-16"), ""),

@@ -77,6 +77,13 @@ def test_an_order_from_its_wait_to_its_end(shop: SimpleNamespace, taskq: Any) ->
     assert (late.exit_code, "is completed: it takes no signals" in late.stderr) == (1, True)
 
 
+def test_a_signal_in_utf_16_is_read(shop: SimpleNamespace, taskq: Any) -> None:
+    order = waiting_order(shop)
+    taskq("signal", order, "approved", "-", stdin='"Eve"\r\n'.encode("utf-16"))
+    shop.work()
+    assert "sent to Eve@" in taskq("status", order).stdout
+
+
 def test_a_signal_by_unique_key_and_from_standard_input(shop: SimpleNamespace, taskq: Any) -> None:
     order = waiting_order(shop, unique="order-17")
     key = re.search(r"unique key +(\S+)", taskq("status", order).stdout)[1]

@@ -167,3 +167,11 @@ def test_a_mistake_makes_no_authority(
     assert outcome.exit_code in (1, 2)
     assert words in outcome.stderr.replace("\n", " ")
     assert not any(tmp_path.iterdir())
+
+
+def test_an_authority_that_was_saved_as_utf_16_still_signs(taskq: Any, tmp_path: Path) -> None:
+    init(taskq, tmp_path, *NODES)
+    for path in (tmp_path / "ca.pem", tmp_path / "ca.key"):
+        path.write_text(path.read_text(), "utf-16", newline="\r\n")
+    init(taskq, tmp_path, "--client", "mailer")
+    assert len(read_certificates(tmp_path / "mailer.pem")) == 1
