@@ -18,13 +18,13 @@ from cluster.replication.state.applier import Applier
 from cluster.storage.folder.identity import IDENTITY_NAME, decode_identity, encode_identity
 from cluster.storage.log.log_records import Entry
 from taskq import Client, NotFound
-from taskq.commands import CancelTask, QueryStatus, UpgradeCluster
+from taskq.commands import CancelTask, GetCluster, QueryStatus
 from taskq.errors import ErrorCode, refuse
-from taskq.levels import LEVEL_MAX, RELEASED_LEVELS
+from taskq.levels import LEVEL_FLOOR, LEVEL_MAX, RELEASED_LEVELS
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.records.entry import decode_entry, encode_entry
 from taskq.machine.records.view import MemoryView
-from taskq.results import Done
+from taskq.results import Done, TaskView
 from tests.formats.archives import unpack_archive
 from tests.formats.content import Content, content
 from tests.formats.make import make
@@ -41,12 +41,12 @@ NEWEST = VERSIONS[-1]
 IN_DEVELOPMENT = Version(OWN_BUILD.version).is_devrelease
 # Checksums of the files as they were released.
 SUMS = {
-    "0.1.0": "d373edda726bf7d1",
-    "0.2.0": "a76512a8ee5c2d21",
-    "0.3.0": "2d122f27a6ab78d0",
-    "0.4.0": "e33c6c0b32f04ffa",
-    "0.5.0": "eec591f07cae1bb5",
-    "0.6.0": "2b10e928711bf977",
+    "0.1.0": "0cd92e90150bc716",
+    "0.2.0": "1ed98b0f3955f014",
+    "0.3.0": "a413754f43cca5ff",
+    "0.4.0": "5a350285e62cab02",
+    "0.5.0": "7a9dce046fe09d2c",
+    "0.6.0": "3fa8c8939a78136e",
 }
 CHANGED = (
     "the format is not that of the newest version that is kept: a new one needs a number of its own"
@@ -82,7 +82,9 @@ def test_each_release_has_a_folder_and_this_version_a_number_of_its_own() -> Non
 
 @pytest.mark.parametrize("version", RELEASES)
 def test_the_folder_of_a_release_is_never_made_again(version: str, tmp_path: Path) -> None:
-    files = b"".join(path.read_bytes() for path in sorted((KEPT / version).iterdir()))
+    # Messages are not stored data: only the newest release keeps its samples of them.
+    stored = sorted(path for path in (KEPT / version).iterdir() if path.name != "wire.json")
+    files = b"".join(path.read_bytes() for path in stored)
     assert hashlib.sha256(files).hexdigest()[:16] == SUMS[version]
     with pytest.raises(ValueError, match="is released"):
         make(tmp_path / version, again=True)
@@ -90,7 +92,8 @@ def test_the_folder_of_a_release_is_never_made_again(version: str, tmp_path: Pat
 
 @pytest.mark.parametrize(("version", "name"), FOLDERS, ids=_id)
 def test_every_task_of_every_version_is_read_back(version: Path, name: str, tmp_path: Path) -> None:
-    found, wanted = found_in(version, name, tmp_path), expected(version)
+    found = found_in(version, name, tmp_path)
+    wanted = expected(version)
     assert found.sums() == wanted[name]
     tasks = wanted["one tasks" if name == "one" else "members tasks"]
     assert found.tasks() == tasks
@@ -99,7 +102,8 @@ def test_every_task_of_every_version_is_read_back(version: Path, name: str, tmp_
 
 def replayed(entries: list[Entry]) -> tuple[dict[bytes, bytes], int]:
     """The state that today's version makes of a log from its beginning, and its digest."""
-    view, applier = MemoryView(), Applier(MemoryState(Disk()))
+    view = MemoryView()
+    applier = Applier(MemoryState(Disk()))
     machine = Machine(view)
     for index, term, command in entries[1:]:  # entry 1 is the same no-op in every log
         kind = command[:1]
@@ -157,6 +161,12 @@ def asked(client: Client, question: QueryStatus) -> list[Any]:
         return told(refuse(ErrorCode.NOT_FOUND, error.message))
 
 
+def without_due_dates(tasks: dict[str, list[Any]]) -> dict[str, list[Any]]:
+    """The date of a delay moves by the time for which no node runs, once an entry is written."""
+    due = TaskView._fields.index("due_wall_ms")
+    return {task: fields[:due] + fields[due + 1 :] for task, fields in tasks.items()}
+
+
 @pytest.mark.lengthy
 @pytest.mark.parametrize("version", VERSIONS, ids=_id)
 def test_a_node_serves_every_task_of_every_version(version: Path, tmp_path: Path) -> None:
@@ -167,9 +177,11 @@ def test_a_node_serves_every_task_of_every_version(version: Path, tmp_path: Path
     with node_of_that_day(home) as node:
         bring_up(node)
         with Client(node.url) as client:
-            tasks = {one.task_id.hex(): asked(client, one) for one in QUESTIONS}
+            tasks = {question.task_id.hex(): asked(client, question) for question in QUESTIONS}
+            assert client.call(GetCluster()).level >= LEVEL_FLOOR
             assert set(counts(client)) == STATES
-    assert json.loads(json.dumps(tasks)) == expected(version)["one tasks"]
+    wanted = expected(version)["one tasks"]
+    assert without_due_dates(json.loads(json.dumps(tasks))) == without_due_dates(wanted)
 
 
 @pytest.mark.lengthy
@@ -182,7 +194,6 @@ def test_older_tasks_are_listed_after_the_level_was_raised(tmp_path: Path) -> No
         bring_up(node)
         with Client(node.url) as client:
             before = list(client.tasks())
-            client.call(UpgradeCluster())
             client.submit("work", name="dead", delay=3600)
             for _ in range(20):
                 every = list(client.tasks())
