@@ -14,6 +14,7 @@ from importlib.util import find_spec
 from types import ModuleType
 
 from taskq.primitives.interrupts import keep_interrupts
+from taskq.primitives.lazy_imports import exempt_taskq
 
 # A weak reference to the package `taskq`. With a strong reference, taskq's modules would be
 # destroyed very late in Python's shutdown. Under eventlet, destroying their log handlers that late
@@ -78,6 +79,7 @@ def list_attributes() -> list[str]:
 
 def _export(module_name: str) -> list[str]:
     """Copies the public names of a module into `taskq`, and returns them."""
+    exempt_taskq()  # The program may have set its own mode or filter since `import taskq`.
     module = import_module(module_name)
     for name in module.__all__:
         # Keep an existing value, because a test may have patched it.

@@ -9,7 +9,8 @@ import importlib.util
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from types import FrameType, ModuleType
@@ -19,12 +20,14 @@ from taskq.errors import TaskqError
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.failure import describe_import
 from taskq.functions.main_module import main_file, main_name
+from taskq.primitives.lazy_imports import eager_imports, lookup, resolved
 
 NOTEBOOK_ADVICE = """In a notebook, run the worker in a thread:
 
     import threading
     worker = app.worker(executor="thread")
     threading.Thread(target=worker.run, daemon=True).start()"""
+_MISSING = object()
 _DJANGO_ADVICE = (
     "\nFor Django's own tasks, run: python manage.py taskq_worker"
     "\nOr, with a broker: taskq up manage.py"
@@ -119,7 +122,9 @@ def app_advice(target: Target) -> str:
     The target's module must already be imported.
     """
     name = target.module
-    members = getattr(sys.modules.get(name), "__dict__", {}).copy()
+    namespace = getattr(sys.modules.get(name), "__dict__", {})
+    with _loading_of(name):
+        members = {key: lookup(namespace, key) for key in list(namespace)}
     # An app is recognized by its method `worker_functions`.
     apps = [key for key, value in members.items() if hasattr(type(value), "worker_functions")]
     if apps:
@@ -191,18 +196,19 @@ def _in_module(module: str, name: str) -> Target:
 
 def load(target: Target) -> Any:
     """Imports and returns the object that `target` refers to. Raises WorkerError on failure."""
+    first, *rest = target.name.split(".")
     try:
-        prepare_django(target.module)
-        module = _load_module(target)
+        with eager_imports():
+            prepare_django(target.module)
+            module = _load_module(target)
+            with _loading_of(target.module):
+                value = resolved(vars(module).get(first, _MISSING))
     except (Exception, SystemExit) as error:
         raise WorkerError(f"Cannot load {target}: {_why_not_imported(target, error)}") from error
-    members = vars(module)
-    first, *rest = target.name.split(".")
-    if first not in members:
+    if value is _MISSING:
         raise WorkerError(
             f"Cannot load {target}: {_where(target)} has no {first!r}.{app_advice(target)}"
         )
-    value = members[first]
     for part in rest:
         if not hasattr(value, part):
             raise WorkerError(f"Cannot load {target}: {first} has no {part!r}.")
@@ -230,7 +236,6 @@ def _load_module(target: Target) -> ModuleType:
     A script is loaded under its importable name, so that multiprocessing and pickle can find its
     functions. Its `if __name__ == "__main__":` block does not run.
     """
-    global _loading  # noqa: PLW0603 - tells `may_begin`, below, which module is being imported
     name = target.module
     if name in sys.modules:
         return sys.modules[name]
@@ -240,17 +245,14 @@ def _load_module(target: Target) -> ModuleType:
     # Import the module manually, because `import_module` would discard it after WorkerBegins.
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
-    previously_loading = _loading
-    _loading = name
     try:
-        spec.loader.exec_module(module)
+        with _loading_of(name):
+            spec.loader.exec_module(module)
     except WorkerBegins:
         pass
     except BaseException:
         sys.modules.pop(name, None)
         raise
-    finally:
-        _loading = previously_loading
     # Like a normal import, make the module an attribute of its parent package.
     package, _, attribute = name.rpartition(".")
     if package in sys.modules:
@@ -283,6 +285,18 @@ def _is_same(spec: ModuleSpec, path: Path) -> bool:
 
 # The name of the module that `load` is currently importing.
 _loading: str | None = None
+
+
+@contextmanager
+def _loading_of(module: str) -> Iterator[None]:
+    """Surrounds the import of a target's module, and of the names that it imports lazily."""
+    global _loading  # noqa: PLW0603 - tells `may_begin`, below, which module is being imported
+    previously_loading = _loading
+    _loading = module
+    try:
+        yield
+    finally:
+        _loading = previously_loading
 
 
 def may_begin() -> bool:

@@ -26,6 +26,7 @@ from taskq.functions.failure import describe_import
 from taskq.functions.target import WorkerError
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import DeclareRelease
+from taskq.primitives.lazy_imports import eager_imports
 from taskq.worker.executors.runtime import signals as process_signals
 
 _log = logging.getLogger("taskq.worker")
@@ -44,7 +45,8 @@ class ProjectApp(App):
         self._runner = runner
         self._periodic = schedules_of(backend.alias)
         try:
-            tasks = discovery.load_tasks(backend.configured.include)
+            with eager_imports():
+                tasks = discovery.load_tasks(backend.configured.include)
         except Exception as error:
             reason = describe_import(error)
             raise WorkerError(f"Cannot load the project's tasks:\n{reason}") from error

@@ -14,6 +14,7 @@ from pydantic_ai import exceptions
 from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
 from taskq.functions.rules import Exceptions, Retry
+from taskq.primitives.lazy_imports import lookup
 from taskq.text.step_text import step_origin
 from taskq.typed.codec import JSON
 from taskq.workflows.runs.errors import StepFailed, leaves
@@ -129,7 +130,7 @@ def _class_named(name: object) -> type[Exception] | None:
     """Returns Pydantic AI's public exception class with this name, if it is a preserved class."""
     if not isinstance(name, str) or name.startswith("_"):
         return None
-    candidate = vars(exceptions).get(name)
+    candidate = lookup(vars(exceptions), name)
     if isinstance(candidate, type) and issubclass(candidate, _PRESERVED):
         return candidate
     return None

@@ -27,6 +27,7 @@ from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, WrapperToo
 from pydantic_ai.toolsets import DynamicToolset
 
 from taskq.functions.hooks.around import CallOutcome, capture_async
+from taskq.primitives.lazy_imports import lookup
 from taskq.typed.difference import field_names
 from taskq.workflows.runs.run import Run
 
@@ -63,8 +64,8 @@ def _refers_to(function: Callable[..., object], agent: object) -> bool:
         variables = inspect.getclosurevars(inspect.unwrap(function))
     except TypeError, ValueError:  # it is not a Python function, or a variable is still unbound
         return False
-    values = (*variables.globals.values(), *variables.nonlocals.values())
-    return any(value is agent for value in values)
+    scopes = (variables.globals, variables.nonlocals)
+    return any(lookup(scope, name) is agent for scope in scopes for name in scope)
 
 
 async def on_shared_loop[T](run: Run, function: Callable[[], Awaitable[T]]) -> T:

@@ -22,6 +22,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from importlib import import_module
 from typing import Any
 
 from taskq.functions.hooks import kept_connections
@@ -184,7 +185,7 @@ def uses_django() -> bool:
     # `django.db` may be loaded but still lack `connections`, if another thread is importing it.
     if not hasattr(sys.modules.get("django.db"), "connections"):
         return False
-    return bool(sys.modules["django.conf"].settings.configured)
+    return bool(import_module("django.conf").settings.configured)
 
 
 @contextmanager
@@ -253,11 +254,11 @@ def _in_query_thread(context: Any, function: Callable[[], None]) -> Future[None]
 
 
 def _sync_to_async() -> Any:
-    return sys.modules["asgiref.sync"].SyncToAsync
+    return import_module("asgiref.sync").SyncToAsync
 
 
 def _new_context() -> Any:
-    return sys.modules["asgiref.sync"].ThreadSensitiveContext()
+    return import_module("asgiref.sync").ThreadSensitiveContext()
 
 
 def _connections() -> list[Any]:

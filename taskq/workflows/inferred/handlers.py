@@ -15,6 +15,8 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
+from taskq.primitives.lazy_imports import lookup
+
 # The names in one `except` clause, split at their dots: `except (a.B, C)` is [["a", "B"], ["C"]].
 Names = list[list[str]]
 # The classes that one `except` clause catches.
@@ -155,9 +157,12 @@ def _classes(frame: FrameType, names: Names) -> Clause:
     variables = ChainMap(frame.f_locals, frame.f_globals, frame.f_builtins)
     found: list[object] = []
     for name, *attributes in names:
-        value = variables.get(name)
+        value = lookup(variables, name)
         for attribute in attributes:
-            value = getattr(value, attribute, None)
+            try:
+                value = getattr(value, attribute, None)
+            except ImportError:  # The attribute is imported lazily.
+                value = None
         found += value if isinstance(value, tuple) else [value]
     return tuple(map(_as_exception_class, found))
 
