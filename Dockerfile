@@ -28,15 +28,17 @@ RUN build/bin/python -c "import tomllib; \
 
 # Where LevelDB's binding has no wheel, as on Python 3.15, it is compiled. LevelDB is then put into
 # the wheel, so that the image needs no library. PLYVEL_FROM_SOURCE=1 does so anywhere.
+# Either way, pip takes only a file whose hash is in leveldb.txt.
+COPY deploy/leveldb.txt ./
 ARG PLYVEL_FROM_SOURCE=
-RUN mkdir wheels && grep ^plyvel needed.txt > binding.txt \
+RUN mkdir wheels \
     && { [ -z "$PLYVEL_FROM_SOURCE" ] \
-        && build/bin/pip download --constraint constraints.txt --no-deps --only-binary :all: \
-            --dest wheels --requirement binding.txt; } \
+        && build/bin/pip download --require-hashes --no-deps --only-binary :all: \
+            --dest wheels --requirement leveldb.txt; } \
     || { apt-get install --yes --no-install-recommends g++ libleveldb-dev python3-dev \
         && build/bin/pip install auditwheel patchelf setuptools wheel \
-        && build/bin/pip wheel --constraint constraints.txt --no-deps --no-binary plyvel,plyvel-next \
-            --wheel-dir compiled --requirement binding.txt \
+        && build/bin/pip wheel --require-hashes --no-deps --no-binary plyvel,plyvel-next \
+            --wheel-dir compiled --requirement leveldb.txt \
         && PATH="$PWD/build/bin:$PATH" auditwheel repair --wheel-dir wheels compiled/*.whl; }
 RUN build/bin/pip --python /opt/taskq/bin/python install \
     --constraint constraints.txt --find-links wheels --requirement needed.txt wheels/*.whl

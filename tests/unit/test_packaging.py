@@ -37,6 +37,12 @@ def test_each_python_gets_one_binding_of_leveldb(python, binding) -> None:
     assert [requirement.name for requirement in chosen] == [binding]
 
 
+def test_the_hashes_are_for_the_bindings_that_a_node_needs() -> None:
+    text = (ROOT / "deploy/leveldb.txt").read_text("utf-8")
+    hashed = re.findall(r"^(plyvel.*) \\\n +--hash=sha256:", text, re.MULTILINE)
+    assert hashed == [line for line in EXTRAS["broker"] if line.startswith("plyvel")]
+
+
 def test_only_the_foundations_have_an_upper_bound() -> None:
     """A bound on any other package could conflict with the version that an application uses."""
     bounded = set()
