@@ -42,6 +42,30 @@ jobs:
           path: dist/${{ matrix.files }}
           if-no-files-found: error
 
+  plyvel:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # The wheel takes the system's LevelDB. That of the runner would need a newer glibc than Debian 12 has.
+    container: python:3.14-bookworm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD" # another user owns the folder
+      - run: apt-get update && apt-get install --yes libleveldb-dev
+      - run: make release PARTS=plyvel
+        env:
+          TASKQ_BUILD: pure # for .venv, which only runs the tools
+      - uses: actions/upload-artifact@v7
+        with:
+          name: plyvel-${{ matrix.runner }}
+          path: dist/plyvel-*.whl
+          if-no-files-found: error
+
   wheels:
     strategy:
       fail-fast: false
@@ -58,7 +82,7 @@ jobs:
           python-version-file: .python-version
       - run: pip install cibuildwheel==4.4.0 && cibuildwheel --output-dir dist
         env:
-          # Not 3.15: LevelDB's binding has no wheel for it.
+          # Not 3.15: the package index has no wheel of LevelDB's binding for it.
           CIBW_BUILD: cp314-*
           CIBW_SKIP: "*-musllinux_*"
           # It also applies to the trial, which then fails unless the extension loads.
@@ -73,7 +97,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [full, make, wheels]
+    needs: [full, make, plyvel, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: release
@@ -96,6 +120,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          sha256sum taskq* >SHA256SUMS
+          sha256sum plyvel-* taskq* >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." ./* ||
             gh release upload "$GITHUB_REF_NAME" --clobber ./*

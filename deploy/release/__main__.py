@@ -14,6 +14,7 @@ from deploy.release.programs import (
     lack_of_compiler,
     lack_of_docker,
     lack_of_helm,
+    lack_of_leveldb,
     run,
 )
 from deploy.release.versions import problems_of, version_of
@@ -24,6 +25,7 @@ PARTS: dict[str, Callable[[Parts], Iterator[Path]]] = {
     "sdist": Parts.sdist,
     "chart": Parts.chart,
     "pure": Parts.pure,
+    "plyvel": Parts.plyvel,
     "compiled": Parts.compiled,
     "image": Parts.image,
 }
@@ -32,6 +34,7 @@ PARTS: dict[str, Callable[[Parts], Iterator[Path]]] = {
 def _missing_programs(names: list[str]) -> Iterator[str]:
     checks: dict[str, Callable[[], str]] = {
         "chart": lack_of_helm,
+        "plyvel": lambda: lack_of_leveldb(ROOT),
         "compiled": lambda: lack_of_compiler(ROOT),
         "image": lack_of_docker,
     }

@@ -4,18 +4,27 @@ import gzip
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
 
-from deploy.release.programs import ReleaseFailed, interpreters, run
-from deploy.release.versions import CHART
+from deploy.release.programs import (
+    BUNDLED_LIBRARIES,
+    ReleaseFailed,
+    interpreter,
+    interpreters,
+    licence_of,
+    run,
+)
+from deploy.release.versions import CHART, PLYVEL_PYTHON
 
 TRIAL = Path(__file__).with_name("trial.py")
 # The development environment, whose tools have the versions of constraints.txt.
@@ -51,15 +60,42 @@ class Parts:
         yield wheel
         self._try(wheel, "pure", sys.executable)
 
+    def plyvel(self) -> Iterator[Path]:
+        """LevelDB's binding for the Python that has no wheel of it, with the libraries inside.
+
+        The wheel needs about as new a glibc as the system's LevelDB does. Its name says which.
+        """
+        python = interpreter(self._root, PLYVEL_PYTHON)
+        ours = self._sources()
+        pip = (sys.executable, "-m", "pip", "--python", python, "download", "--no-deps")
+        run(*pip, "--no-binary=plyvel", "--requirement=deploy/leveldb.txt", folder=ours)
+        (archive,) = ours.glob("plyvel-*.tar.gz")
+        theirs = self._folder()
+        run("tar", "-xzf", archive, "--strip-components=1", folder=theirs)
+        for library in BUNDLED_LIBRARIES:
+            # setuptools puts files with such names into the wheel.
+            shutil.copy(str(licence_of(library)), theirs / f"LICENSE.{library}")
+        run(
+            *_BUILD,
+            "--wheel",
+            "--python",
+            python,
+            "--out-dir",
+            theirs / "dist",
+            theirs,
+            folder=ours,
+        )
+        (built,) = theirs.glob("dist/*.whl")
+        wheel = self._repair(built, "--strip")
+        check_licences(wheel)
+        yield wheel
+        self._try(self._build("pure", python), "pure", python, "--find-links", self._work)
+
     def compiled(self) -> Iterator[Path]:
         """A manylinux wheel for each Python on which a node installs without a compiler."""
         for python in interpreters(self._root):
             built = self._build("compiled", python)
-            repair = ("repair", "--plat", _MANYLINUX, "--only-plat", "--wheel-dir", "repaired")
-            path = f"{_TOOLS}{os.pathsep}{os.environ['PATH']}"  # it looks for patchelf there
-            run(_TOOLS / "auditwheel", *repair, built, folder=built.parent, PATH=path)
-            (repaired,) = built.parent.glob("repaired/*.whl")
-            wheel = Path(shutil.move(repaired, self._work))
+            wheel = self._repair(built, "--plat", _MANYLINUX, "--only-plat")
             yield wheel
             self._try(wheel, "compiled", python)
 
@@ -103,10 +139,19 @@ class Parts:
         (wheel,) = sources.glob("dist/*.whl")
         return wheel
 
-    def _try(self, wheel: Path, build: str, python: str) -> None:
+    def _repair(self, built: Path, *options: str) -> Path:
+        """Makes a manylinux wheel, which holds the libraries that not every Linux has."""
+        repair = ("repair", *options, "--wheel-dir", "repaired")
+        path = f"{_TOOLS}{os.pathsep}{os.environ['PATH']}"  # it looks for patchelf there
+        run(_TOOLS / "auditwheel", *repair, built, folder=built.parent, PATH=path)
+        (repaired,) = built.parent.glob("repaired/*.whl")
+        return Path(shutil.move(repaired, self._work))
+
+    def _try(self, wheel: Path, build: str, python: str, *options: str | Path) -> None:
         """Installs taskq as a user would: from the wheel's file, with the newest dependencies.
 
-        PATH has no compiler, and no cache has anything that was compiled before.
+        PATH has no compiler, and no cache has anything that was compiled before. `options`
+        go to the installer.
         """
         run(*_TWINE, wheel, folder=self._work)
         installers: dict[str, tuple[list[str], list[str]]] = {
@@ -119,7 +164,7 @@ class Parts:
             path = str(home / ".venv/bin")
             began = time.monotonic()
             run(*create, ".venv", folder=home)
-            run(*install, "--no-cache-dir", f"{wheel}[broker]", folder=home, PATH=path)
+            run(*install, "--no-cache-dir", *options, f"{wheel}[broker]", folder=home, PATH=path)
             installed = time.monotonic()
             self._judge(wheel.name, build, run("python", TRIAL.name, folder=home, PATH=path))
             times = f"{installed - began:.0f} s, trial {time.monotonic() - installed:.0f} s"
@@ -139,6 +184,19 @@ class Parts:
             raise ReleaseFailed(
                 f"the trial of {name} gave {said.strip()}, not {json.dumps(wanted)}"
             )
+
+
+def check_licences(wheel: Path) -> None:
+    """Raises ReleaseFailed unless `wheel` holds BUNDLED_LIBRARIES alone, each with its licence."""
+    with zipfile.ZipFile(wheel) as archive:
+        names = "\n".join(archive.namelist())
+    libraries = set(re.findall(r"\.libs/lib(\w+)", names))
+    licensed = set(re.findall(r"\.dist-info/licenses/LICENSE\.(\w+)", names))
+    if libraries != set(BUNDLED_LIBRARIES) or not libraries <= licensed:
+        raise ReleaseFailed(
+            f"{wheel.name} must hold the libraries and licences of {sorted(BUNDLED_LIBRARIES)}."
+            f" It has the libraries {sorted(libraries)}, and the licences {sorted(licensed)}"
+        )
 
 
 def _save(tag: str, target: Path) -> None:

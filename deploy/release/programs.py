@@ -10,9 +10,11 @@ from pathlib import Path
 
 import click
 
-from deploy.release.versions import pythons_of
+from deploy.release.versions import PLYVEL_PYTHON, pythons_of
 from taskq.compiled.tools import CannotCompile, check_system
 
+# The system's libraries that go into the wheel of plyvel.
+BUNDLED_LIBRARIES = ("leveldb", "snappy")
 _SHOWN_LINE_COUNT = 25
 # These would let a program see the work tree, the caller's cluster, environment or build.
 _OUR_VARIABLES = ("TASKQ", "PYTHON", "VIRTUAL_ENV", "CONDA_PREFIX")
@@ -43,9 +45,14 @@ def run(*words: str | Path, folder: Path, stdin: str = "", **variables: str) -> 
     return done.stdout
 
 
+def interpreter(root: Path, version: str) -> str:
+    """The path of that version of Python, which is fetched if necessary. Raises ReleaseFailed."""
+    return run("sh", ".ci/python", version, folder=root).strip()
+
+
 def interpreters(root: Path) -> list[str]:
     """The path of each Python that gets a compiled wheel. Raises ReleaseFailed."""
-    return [run("sh", ".ci/python", version, folder=root).strip() for version in pythons_of(root)]
+    return [interpreter(root, version) for version in pythons_of(root)]
 
 
 def lack_of_compiler(root: Path) -> str:
@@ -56,6 +63,23 @@ def lack_of_compiler(root: Path) -> str:
         check_system()
         interpreters(root)
     except (CannotCompile, ReleaseFailed) as error:
+        return str(error)
+    return ""
+
+
+def licence_of(library: str) -> Path | None:
+    """The file in which Debian and Ubuntu keep the licence of a library such as "leveldb"."""
+    return min(Path("/usr/share/doc").glob(f"lib{library}[0-9]*/copyright"), default=None)
+
+
+def lack_of_leveldb(root: Path) -> str:
+    """Why no wheel of plyvel can be built; empty if one can."""
+    has_headers = Path("/usr/include/leveldb/db.h").exists()
+    if not (has_headers and shutil.which("g++") and all(map(licence_of, BUNDLED_LIBRARIES))):
+        return "it needs Debian or Ubuntu. As root there: apt-get install g++ libleveldb-dev"
+    try:
+        interpreter(root, PLYVEL_PYTHON)
+    except ReleaseFailed as error:
         return str(error)
     return ""
 

@@ -10,8 +10,8 @@ import yaml
 
 CHART = "deploy/k8s/chart"
 OPENING_SECTIONS = ["Highlights", "What you must do"]
-# LevelDB's binding has no wheel for these, and the trial installs a node without a compiler.
-_PYTHONS_WITHOUT_LEVELDB = {"3.15"}
+# The package index has no wheel of LevelDB's binding for this Python, so a release brings its own.
+PLYVEL_PYTHON = "3.15"
 # The name of a wheel or an sdist, a requirement, the output of `taskq --version`, an image's tag.
 _MENTION = re.compile(
     r"(?:taskq_cluster-|taskq-cluster(?: |\S*==)|/taskq:|\b(?:newTag|tag): )"
@@ -34,7 +34,7 @@ def version_of(root: Path) -> str:
 def pythons_of(root: Path) -> list[str]:
     """The versions of Python that get a compiled wheel, such as "3.14"."""
     supported = re.findall(r"Python :: (3\.\d+)", (root / "pyproject.toml").read_text("utf-8"))
-    return [version for version in supported if version not in _PYTHONS_WITHOUT_LEVELDB]
+    return [version for version in supported if version != PLYVEL_PYTHON]
 
 
 def problems_of(root: Path) -> list[str]:

@@ -1,6 +1,7 @@
 """What `make release` checks before it builds, and what it leaves in its folder."""
 
 import subprocess
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ from click.testing import CliRunner
 
 from deploy.release import __main__ as command
 from deploy.release.checksums import SUMS, deliver
-from deploy.release.parts import Parts
+from deploy.release.parts import Parts, check_licences
 from deploy.release.programs import ReleaseFailed, run
 from deploy.release.versions import problems_of, pythons_of
 
@@ -42,7 +43,9 @@ def test_this_tree_agrees_on_its_version() -> None:
 def test_the_workflow_builds_every_part_for_every_python() -> None:
     jobs = yaml.safe_load((command.ROOT / ".github/workflows/release.yml").read_text())["jobs"]
     parts = jobs["make"]["strategy"]["matrix"]["include"][0]["parts"]
-    assert ["sdist", *parts.split()] == list(command.PARTS)
+    assert {"sdist", "plyvel", *parts.split()} == set(command.PARTS)
+    assert "make release PARTS=plyvel" in str(jobs["plyvel"])
+    assert set(jobs["publish"]["needs"]) == set(jobs) - {"publish"}
     assert "'python-version-file': '.python-version'" in str(jobs["make"])
     for python in pythons_of(command.ROOT):
         assert python == (command.ROOT / ".python-version").read_text().strip()
@@ -111,6 +114,27 @@ def test_a_pure_node_fails_the_trial_of_a_compiled_part(root: Path) -> None:
     parts._judge("wheel", "pure", said)
     with pytest.raises(ReleaseFailed, match="the trial of wheel gave"):
         parts._judge("wheel", "compiled", said)
+
+
+@pytest.mark.parametrize(
+    ("libraries", "licences"),
+    [
+        ([], ["leveldb", "snappy"]),
+        (["leveldb", "snappy"], ["leveldb"]),
+        (["leveldb", "snappy", "tcmalloc"], ["leveldb", "snappy"]),
+    ],
+)
+def test_a_wheel_of_plyvel_that_lacks_a_library_or_a_licence_is_refused(
+    tmp_path: Path, libraries: list[str], licences: list[str]
+) -> None:
+    wheel = tmp_path / "plyvel.whl"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for library in libraries:
+            archive.writestr(f"plyvel.libs/lib{library}-0123abcd.so.1", "")
+        for library in licences:
+            archive.writestr(f"plyvel-1.5.1.dist-info/licenses/LICENSE.{library}", "")
+    with pytest.raises(ReleaseFailed, match="must hold the libraries and licences"):
+        check_licences(wheel)
 
 
 def test_new_files_replace_those_of_the_run_before_and_no_others(tmp_path: Path) -> None:
