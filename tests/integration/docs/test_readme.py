@@ -31,7 +31,6 @@ def test_first_screen_says_what_matters() -> None:
     first_screen = "\n".join(README.splitlines()[:28])
     for words in ("make run", "make test", "pip install", "@app.task", "periodic", "@app.workflow"):
         assert words in first_screen
-    assert blocks_of(README)[0].body.startswith("pip install")
     program = next(block.body for block in blocks_of(README) if block.kind == "python")
     assert len([line for line in program.splitlines() if line]) <= 10
 

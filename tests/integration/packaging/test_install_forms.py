@@ -1,6 +1,7 @@
 """The forms in which pages and messages have taskq installed, given to pip, which looks at the
 sources, resolves what the extra needs and installs nothing. Nothing is fetched."""
 
+import re
 import shlex
 import shutil
 import subprocess
@@ -59,6 +60,14 @@ def test_a_clone(clone: Path, editable: bool) -> None:
     assert ("--editable" in command) == editable
     # What an editable build needs is not in our environment; the form is the same.
     assert "Would install taskq-cluster" in would_install(command.replace("--editable ", ""))
+
+
+def test_the_command_of_the_readme_works_as_it_is_typed(clone: Path, monkeypatch) -> None:
+    readme = (ROOT / "README.md").read_text("utf-8")
+    (command,) = re.findall(r"^(pip install .*?) +#", readme, re.MULTILINE)
+    assert "broker" not in command, "on Python 3.15, that extra needs a compiler"
+    monkeypatch.chdir(clone)
+    assert "Would install taskq-cluster" in would_install(command)
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git")
