@@ -106,13 +106,12 @@ class Signal[Sent = Any, Reply = Any]:
             self._answer = DeclaredType(f"signal {name}: the answer", answer)
 
     def __getstate__(self) -> dict[str, Any]:
-        """Returns the state for pickling, in the layout that version 0.3.0 used."""
-        # That layout has the annotation in `_type`. `__setstate__` rebuilds `_value` from it.
-        return {**vars(self), "_value": None, "_type": self._value.annotation, "_made": None}
+        """Returns the state for pickling, with the annotation in place of the value's converter."""
+        return {**vars(self), "_value": None, "_type": self._value.annotation}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         value = Signal(state["name"], state["_type"])._value
-        vars(self).update(state, _value=value, _answer=state.get("_answer"))
+        vars(self).update(state, _value=value)
 
     def __repr__(self) -> str:
         return f"<Signal {self.name}>"

@@ -64,7 +64,7 @@ def test_the_help_page_has_the_summary_of_each_command():
         "assert 'step' in dir(taskq)",
         "assert taskq.workflows.steps.step is taskq.step",
         "assert typing.get_type_hints(taskq.App.worker)['return'] is taskq.worker.Worker",
-        r"assert pickle.loads(b'ctaskq.workflows.graphs.building\nchain\n.') is taskq.chain",
+        r"assert pickle.loads(b'ctaskq\nGraph\n.') is taskq.Graph",
     ],
 )
 def test_the_first_use_loads_the_deferred_modules(use):

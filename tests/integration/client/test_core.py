@@ -3,8 +3,6 @@
 import asyncio
 import copy
 import inspect
-import subprocess
-import sys
 import threading
 import typing
 import weakref
@@ -145,18 +143,6 @@ def test_a_spec_in_an_async_hook_is_refused_instead_of_stopping_all_clients(brok
 
         with pytest.raises(RuntimeError, match="use submit_async"):
             one.submit()
-
-
-@pytest.mark.lengthy
-def test_a_pickle_finds_classes_where_the_last_release_had_them():
-    """The first one is loaded before anything has imported taskq."""
-    places = {"operations.search": "FoundTask", "waiting": "WaitReason", "output.items": "Piece"}
-    places |= {"features.limits": "LimitStatus", "pipeline.sender": "FailedSubmit"}
-    program = "import pickle, sys\nfor x in sys.argv[1:]: print(pickle.loads(x.encode()).__name__)"
-    pickles = [f"ctaskq.client.{module}\n{name}\n." for module, name in places.items()]
-    pickles += [f"ctaskq.workflows.graphs.building\n{name}\n." for name in ("chain", "group")]
-    said = subprocess.check_output([sys.executable, "-c", program, *pickles], text=True)
-    assert said.split() == [*places.values(), "chain", "group"]
 
 
 def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):

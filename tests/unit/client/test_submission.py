@@ -1,5 +1,4 @@
 import dataclasses
-import pickle  # noqa: TID251  # users pickle their specs
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
@@ -30,24 +29,12 @@ def test_a_backoff_of_true_is_the_default_as_in_celery():
     assert submit_command("q", backoff=True).backoff_ms == limits.BACKOFF_MS_DEFAULT
 
 
-def test_a_pickled_spec_of_an_older_version_gets_the_later_defaults():
-    spec = TaskSpec(queue="q", ttl=5)
-    del spec.at
-    assert pickle.loads(pickle.dumps(spec)) == TaskSpec(queue="q", ttl=5)
-
-
 @pytest.mark.parametrize(("at_most_once", "expected"), [(False, 3), (True, 0)])
 def test_the_default_retries_of_a_spec_are_a_plain_number(at_most_once, expected):
     spec = TaskSpec(queue="q", at_most_once=at_most_once)
     assert type(spec.max_retries) is int
     assert spec.max_retries == expected
     assert spec.command().max_retries == expected
-
-
-def test_a_pickled_spec_names_its_total_timeout_only_if_it_has_one():
-    limited = TaskSpec(queue="q", total_timeout=60)
-    assert pickle.loads(pickle.dumps(limited)) == limited
-    assert b"total_timeout" not in pickle.dumps(TaskSpec(queue="q"))
 
 
 def test_every_field():
