@@ -4,8 +4,6 @@ Each table maps method names from Celery, Dramatiq, RQ, Huey and Django's tasks 
 write in taskq. For example, `task.delay()` raises an AttributeError that suggests `.submit(...)`.
 """
 
-import dis
-import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
@@ -26,12 +24,12 @@ TASK_HABITS = {
     "request": "write taskq.current_task()",
     "retry": "raise taskq.Retry() in the function",
 }
-SPEC_ADVICE = (
+_SPEC_ADVICE = (
     "task.s(...) and task.spec(...) only describe a task, for a schedule or a graph. To run it, "
     "write task.submit(...) or task.options(...).submit(...)"
 )
 SPEC_HABITS = {
-    **dict.fromkeys(("apply_async", "send", "enqueue", "submit", "submit_async"), SPEC_ADVICE),
+    **dict.fromkeys(("apply_async", "send", "enqueue", "submit", "submit_async"), _SPEC_ADVICE),
     **dict.fromkeys(("set", "options"), "put the options first: task.options(...).spec(...)"),
 }
 HANDLE_HABITS = {
@@ -61,28 +59,3 @@ def advises[Class: type](habits: Mapping[str, str]) -> Callable[[Class], Class]:
         return cls
 
     return decorate
-
-
-def refuse_call(cls: type, name: str, advice: str) -> None:
-    """Makes `instance.name(...)` raise a TypeError with advice. `name` must be a slot of `cls`.
-
-    For example, Celery users may write `spec.delay()`. In taskq, `spec.delay` is an option that
-    defaults to None, so Python would only say "'NoneType' object is not callable". The slot is
-    therefore wrapped in a property that inspects the caller's bytecode. The property raises the
-    error for a call, and returns the option's value for a plain read.
-
-    The original slot stays available with a leading underscore, as in `spec._delay`.
-    """
-    slot = vars(cls)[name]
-
-    def read(self: object) -> object:
-        caller = sys._getframe(1)
-        # The caller's current instruction consists of two bytes.
-        operation, argument = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
-        # The argument's lowest bit is set if the attribute is loaded for a method call.
-        if dis.opname[operation] == "LOAD_ATTR" and argument & 1:
-            raise TypeError(f"{cls.__name__}.{name} is an option, not a method; {advice}")
-        return slot.__get__(self)
-
-    setattr(cls, f"_{name}", slot)
-    setattr(cls, name, property(read, slot.__set__, slot.__delete__))

@@ -85,8 +85,6 @@ def test_unknown_argument_says_where_options_go(app: App) -> None:
         ("task.delay(1)", "write .submit("),
         ("task.options(priority=1).enqueue(1)", "write .submit("),
         ("task.send_with_options(args=[1])", "write .options("),
-        ("task.s(1).delay()", "write task.submit("),
-        ("task.options(delay=5).spec(1).delay()", "write task.submit("),
         ("task.s(1).apply_async(countdown=5)", "write task.submit("),
         ("task.spec(1).submit()", "write task.submit("),
         ("task.s(1) | task.s(2)", "taskq.chain("),
@@ -100,12 +98,18 @@ def test_a_method_of_another_task_queue_names_ours(app: App, code: str, advice: 
     assert advice in str(caught.value)
 
 
+def test_calling_the_delay_of_a_spec_is_a_type_error(app: App) -> None:
+    spec = app.task(function).s(1)
+    with pytest.raises(TypeError, match="not callable"):
+        spec.delay()
+
+
 def test_the_advice_is_no_attribute(app: App) -> None:
     task = app.task(function)
     assert not hasattr(task, "delay")
     assert "delay" not in dir(task) + dir(type(task))
     spec = task.options(delay=timedelta(minutes=1)).s(1)
-    assert eval("spec.delay.total_seconds()", {"spec": spec}) == 60
+    assert spec.delay == timedelta(minutes=1)
 
 
 def test_an_argument_may_have_the_name_of_an_option(app: App) -> None:
