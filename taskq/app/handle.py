@@ -12,7 +12,7 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Core, finish, thread_core, through_call
+from taskq.client.core import Core, finish, thread_core
 from taskq.client.handle import BaseHandle, Source
 from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
@@ -204,7 +204,7 @@ class Handle(_AppHandle[Result]):
         Raises NotFound if the task does not exist.
         """
         # `finish` runs the coroutine in this thread, with blocking requests through `Client.call`.
-        return finish(self._logs(through_call(self._client), attempt))
+        return finish(self._logs(thread_core(self._client), attempt))
 
     def _prepare(self, method: str) -> None:
         """Resolves a pending submit, before `method` sends a request about the task."""

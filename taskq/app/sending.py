@@ -271,7 +271,7 @@ class SignalSpec:
     ) -> bool:
         """Sends under the lease of `run`. This requires an API key that may run tasks."""
         lease = (run.state.task_id, run.context.token)
-        # A plain signal uses older commands, so it also works on older clusters (feature level 3).
+        # A plain signal neither starts a workflow nor awaits an answer.
         is_plain = self.start is None and ask is None
         receiver_id = b""  # It stays empty if `_deliver` addresses the receiver by its unique key.
         if isinstance(self.to, UUID):

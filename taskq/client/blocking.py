@@ -25,7 +25,6 @@ from taskq.client.core import (
     iterating,
     on_loop,
     thread_core,
-    through_call,
     timeout_seconds,
 )
 from taskq.client.features.actions import Actions
@@ -216,11 +215,10 @@ class Client:
     submit_atomic = converting(AsyncClient.submit_atomic, _blocking_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
-    # With `through_call`, a method sends its requests through `call`, which users may override.
-    search = iterating(AsyncClient.search, through_call)
-    count = blocking(AsyncClient.count, through_call)
-    task_names = blocking(AsyncClient.task_names, through_call)
-    stop_worker = blocking(AsyncClient.stop_worker, through_call)
+    search = iterating(AsyncClient.search)
+    count = blocking(AsyncClient.count)
+    task_names = blocking(AsyncClient.task_names)
+    stop_worker = blocking(AsyncClient.stop_worker)
 
     def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the protocol, and returns the reply."""
@@ -239,7 +237,7 @@ class Client:
     create_queue = blocking(AsyncClient.create_queue)
     pause_queue = blocking(AsyncClient.pause_queue)
     resume_queue = blocking(AsyncClient.resume_queue)
-    purge_queue = blocking(AsyncClient.purge_queue, through_call)
+    purge_queue = blocking(AsyncClient.purge_queue)
     delete_queue = blocking(AsyncClient.delete_queue)
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)

@@ -278,15 +278,11 @@ def through_call(client: Any) -> Any:
 
 def blocking[Owner, **P, Value](
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
-    core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Value]:
-    """Turns an async method into a blocking method for a class that has a `core` attribute.
-
-    `core_of(self)` returns the object on which the async method is called.
-    """
+    """Turns an async method into a blocking method for a class that has a `core` attribute."""
 
     def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Value:
-        return finish(method(core_of(self), *args, **kwargs))
+        return finish(method(thread_core(self), *args, **kwargs))
 
     return described_as(method, wrapper)
 
@@ -305,12 +301,11 @@ def converting[Owner, **P, Value, Converted](
 
 def iterating[Owner, **P, Value](
     method: Callable[Concatenate[Owner, P], AsyncIterator[Value]],
-    core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:
     """Turns an async generator method into a blocking generator method, like `blocking`."""
 
     def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
-        values = method(core_of(self), *args, **kwargs)
+        values = method(thread_core(self), *args, **kwargs)
         # If an event loop runs in this thread, asyncio's hooks would register `values` at the first
         # `anext`, and would close `values` when the loop ends. A blocking iterator may outlive that
         # loop, so the hooks are turned off for the first `anext`.

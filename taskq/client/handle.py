@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Core, finish, thread_core, through_call
+from taskq.client.core import Core, finish, thread_core
 from taskq.client.output import (
     After,
     AsyncOutputStream,
@@ -209,4 +209,4 @@ class TaskHandle(BaseHandle[BlockingClient]):
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """Returns the task's stored log; see `Handle.logs`."""
-        return finish(read_log(through_call(self._client), self._source.task_id, attempt))
+        return finish(read_log(thread_core(self._client), self._source.task_id, attempt))

@@ -299,7 +299,7 @@ class Follower:
         is_in_gap = self._is_in_gap
         for number, kind, raw_step, data, raw_step_name in page.entries:
             step = raw_step or None
-            step_name = raw_step_name or step  # Nodes before version 0.5.0 send only `step`.
+            step_name = raw_step_name or None
             cursor = f"{page.origin}-{number}"
             text = self._decode(data, page.content_type) if kind == _PIECE else None
             if kind == _PIECE and text is None:

@@ -68,8 +68,7 @@ class TaskStatus:
 
     In listings, the following fields are always None, false or empty:
 
-    - `waits`: why the task has not ended yet. It is None if the task has ended, or if the node is
-      too old to report a reason.
+    - `waits`: why the task has not ended yet. It is None if the task has ended.
     - `terms`: further options as strings, such as the unique key, lane and limits.
     - `parent`: the id of the workflow that submitted this task as its child.
     - `has_steps`: whether the task has steps or signals; see `Client.steps`.
@@ -150,7 +149,7 @@ class QueueStatus:
     - `suspended`: the number of waiting workflows. They are also counted in `scheduled`.
     - `max_waiting`, `lane_max_waiting`: the caps on waiting tasks. 0 means no cap.
     - `oldest_ready`: for how many seconds the oldest ready task has been ready. It is 0 if no task
-      is ready, and None if the node is too old to report it.
+      is ready.
     """
 
     name: str
@@ -469,9 +468,7 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
             first_at=datetime_of(group.first_wall_ms),
             last_at=datetime_of(group.last_wall_ms),
             task_id=UUID(bytes=group.task_id),
-            # Older nodes do not send `example` or `began_wall_ms`.
-            example=group.example or f"{group.error}: {group.message}".strip(": "),
-            began_at=datetime_of(group.began_wall_ms or group.first_wall_ms),
+            began_at=datetime_of(group.began_wall_ms),
             workers=tuple(group.workers),
             releases=tuple(group.releases),
         )

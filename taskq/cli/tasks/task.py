@@ -43,7 +43,7 @@ from taskq.cli.terminal.output import (
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_text, size_text
 from taskq.client import Client
-from taskq.client.core import finish, through_call
+from taskq.client.core import finish, thread_core
 from taskq.client.display.shown_arguments import ARGS_LENGTH_MAX
 from taskq.client.output import TaskLog, read_log
 from taskq.client.submitting.options import options_in
@@ -173,10 +173,10 @@ def report_task(
     published = keys.values(client, status.id) if include_data else {}
     log = None
     if status.has_log and include_data:
-        # `read_log` is a coroutine. `finish` and `through_call` run it with a blocking client.
+        # `read_log` is a coroutine. `finish` and `thread_core` run it with a blocking client.
         log = finish(
             read_log(
-                through_call(client),
+                thread_core(client),
                 status.id.bytes,
                 attempt=None,
                 decode=lambda data, _: keys.text(data, sealed.LOG, status.id),

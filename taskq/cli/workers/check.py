@@ -32,7 +32,7 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.cli.workers.replayer import Replayer, Stalled, Unchecked
 from taskq.client import AsyncClient, Client
 from taskq.client.core import finish, on_loop, thread_core
-from taskq.client.features.steps import WHOLE_VALUES, read_page
+from taskq.client.features.steps import WHOLE_VALUES
 from taskq.client.network.address import APP_URL_VARIABLE
 from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
@@ -186,13 +186,13 @@ async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
     try:
         # The loop repeats only if the workflow has restarted while it was being read.
         while (await client.call(DescribeTask(task_id))).has_steps:
-            pages: list[StepPage] = [await read_page(client.call, request)]
+            pages: list[StepPage] = [await client.call(request)]
             # Fetch the task with as much payload as a node returns: half a network frame.
             details = await client.call(DescribeTask(task_id, FRAME_SIZE_MAX // 2))
             # `after` is the cursor for the next page. Hidden steps cannot be replayed, so stop
             # reading if a page is hidden.
             while pages[-1].after is not None and not pages[-1].hidden:
-                pages.append(await read_page(client.call, request._replace(after=pages[-1].after)))
+                pages.append(await client.call(request._replace(after=pages[-1].after)))
             # One more small page shows whether the workflow has restarted in the meantime.
             probe = await client.call(ReadSteps(task_id, after=pages[-1].last, limit=1))
             task = task_details(details)

@@ -2,10 +2,9 @@
 
 There are two interfaces, and the cluster applies the same rules to both:
 
-- `client.actions` selects tasks by their ids or by a filter. It requires feature level 3. A
-  cluster's feature level determines which commands it accepts.
-- `Client.cancel`, `redrive`, `delete_dead` and `purge_queue` are older, and work with clusters of
-  all versions. They are defined at the end of this module.
+- `client.actions` selects tasks by their ids or by a filter.
+- `Client.cancel`, `redrive`, `delete_dead` and `purge_queue` each send a command of their own. They
+  are defined at the end of this module.
 """
 
 from collections import Counter
@@ -18,7 +17,7 @@ from uuid import UUID
 
 from taskq.client.calls.batch import batch_answers
 from taskq.client.calls.moment import Duration, wall_ms
-from taskq.client.core import ClientPart, Core, blocking, next_page, through_call
+from taskq.client.core import ClientPart, Core, blocking, next_page
 from taskq.client.features.search import TaskFilter, filter_fields
 from taskq.client.handle import BlockingClient
 from taskq.client.identifier import TaskIdLike, task_id_bytes
@@ -212,7 +211,7 @@ class Actions:
     """
 
     def __init__(self, client: BlockingClient) -> None:
-        self.core = AsyncActions(through_call(client))
+        self.core = AsyncActions(client.core)
 
     cancel = blocking(AsyncActions.cancel)
     redrive = blocking(AsyncActions.redrive)

@@ -46,10 +46,7 @@ def with_upgrade_hint(error: TaskqError) -> TaskqError:
 
 
 def past_caps(task: Submit) -> NewTask:
-    """Returns a copy of a task that is exempt from caps on the number of waiting tasks.
-
-    Clusters that are too old to have caps do not accept the copy.
-    """
+    """Returns a copy of a task that is exempt from caps on the number of waiting tasks."""
     new = NewTask(*task)
     return new._replace(terms=new.terms | {PAST_CAPS: "1"})
 

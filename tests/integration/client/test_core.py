@@ -11,7 +11,6 @@ import pytest
 
 import taskq
 from taskq.client import core
-from taskq.client.output import read_log
 from taskq.commands import CancelRequested
 from taskq.testing import Broker
 
@@ -82,25 +81,6 @@ def test_on_cancel_gets_a_notice_that_is_also_the_message(client):
     assert notices == [(task.task_id, task.token)]
 
 
-def test_a_subclass_of_the_client_sees_the_requests_in_call(broker):
-    seen = []
-
-    class Audited(taskq.Client):
-        def call(self, command, timeout=None):
-            self.ping()  # does not come back here
-            seen.append(type(command).__name__)
-            return super().call(command, timeout)
-
-    with Audited(broker.url) as client:
-        handle = client.submit("q")
-        client.count()
-        list(client.search())
-        client.actions.cancel(queue="q")
-        client.purge_queue("q")
-        handle.logs()
-    assert seen == ["CountTasks", "SearchTasks", "ActOnTasks", "PurgeQueue", "ReadLog"]
-
-
 @pytest.mark.parametrize("face", [taskq.Client, taskq.Actions, taskq.Map, taskq.WorkerSession])
 def test_no_tool_takes_a_blocking_method_for_async(face):
     """From Python 3.13 on, `mock` looks at what a function wraps."""
@@ -155,12 +135,6 @@ def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):
         handle = tidy.submit()
         broker.run(app)
         assert handle.status().reason.endswith(", in tidy)")
-
-
-def test_work_on_the_loop_does_not_come_back_to_the_blocking_client(client):
-    task_id = client.submit("q").id.bytes
-    read = core.on_loop(core.through_call(client), lambda own: read_log(own, task_id, None), 30)
-    assert core.finish(read).lines == ()
 
 
 @pytest.mark.parametrize("wrapped", ["class", "instance"])
