@@ -75,7 +75,7 @@ spec:
             # What clients are told; they may be in another namespace.
             - name: TASKQ_BROKER__ADVERTISE
               value: $(TASKQ_RAFT__NODE_ID).taskq-peers.$(POD_NAMESPACE).svc:6379
-            # Sets raft.discovery. Version 0.2.0 ignores this variable, but would refuse the setting.
+            # Sets raft.discovery.
             - name: TASKQ_DISCOVERY
               value: taskq-discovery:6380
           ports:

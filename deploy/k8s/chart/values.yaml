@@ -181,7 +181,7 @@ networkPolicy:
 
 # The hook that removes members, the chart's other jobs, and the pod of `helm test`.
 jobs:
-  # Also used for backups. Default: the image of the nodes. If the nodes run 0.2.0, set a later image.
+  # Also used for backups. Default: the image of the nodes.
   image:
     repository: ""
     tag: ""
@@ -230,7 +230,7 @@ workerDefaults:
   queues: []
   concurrency: 4
   # Import the app once and fork the task processes, which saves memory and time. The app must not
-  # open connections or start threads while it is imported. The image needs taskq 0.5 or later.
+  # open connections or start threads while it is imported.
   preload: false
   # More options for `taskq worker`.
   extraArgs: []
@@ -242,7 +242,7 @@ workerDefaults:
   replicas: 1
   # How long running tasks may take to finish when a pod stops.
   gracefulShutdownSeconds: 60
-  # The port of the worker's health probes, or 0 for no probes. The image needs taskq 0.4 or later.
+  # The port of the worker's health probes, or 0 for no probes.
   healthPort: 0
   # Scales by the number of tasks that run or could start. Needs KEDA 2.17 or later, and a Prometheus that
   # scrapes the nodes.

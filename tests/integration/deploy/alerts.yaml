@@ -86,8 +86,12 @@ tests:
     input_series:
       - series: tq_tasks_by_state{namespace="taskq",pod="taskq-0",job="taskq-peers",state="ready"}
         values: 5x60 _x20
+      - series: tq_webhook_deliveries{namespace="taskq",pod="taskq-0",job="taskq-peers",state="ready"}
+        values: 0x60 _x20
       - series: tq_tasks_by_state{namespace="taskq",pod="taskq-1",job="taskq-peers",state="ready"}
         values: _x59 5x20
+      - series: tq_webhook_deliveries{namespace="taskq",pod="taskq-1",job="taskq-peers",state="ready"}
+        values: _x59 0x20
       - series: tq_workers_connected{namespace="taskq",pod="taskq-0",job="taskq-peers"}
         values: 0x60 _x20
       - series: tq_workers_connected{namespace="taskq",pod="taskq-1",job="taskq-peers"}
@@ -596,8 +600,12 @@ tests:
     input_series:
       - series: tq_tasks_by_state{namespace="taskq",pod="taskq-0",state="ready"}
         values: 5x14 stale
+      - series: tq_webhook_deliveries{namespace="taskq",pod="taskq-0",state="ready"}
+        values: 0x14 stale
       - series: tq_tasks_by_state{namespace="taskq",pod="taskq-1",state="ready"}
         values: _x18 5x30
+      - series: tq_webhook_deliveries{namespace="taskq",pod="taskq-1",state="ready"}
+        values: _x18 0x30
       - series: tq_workers_connected{namespace="taskq",pod="taskq-0"}
         values: 0x14 stale
       - series: tq_workers_connected{namespace="taskq",pod="taskq-1"}

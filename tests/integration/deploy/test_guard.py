@@ -22,7 +22,7 @@ async def test_it_says_what_a_node_says(tmp_path: Path, tls: bool) -> None:
     port = HttpPort({})
     address = f"127.0.0.1:{await port.start('127.0.0.1', 0, (lambda: context) if tls else None)}"
     try:
-        assert await asyncio.to_thread(obstacle, address) == "", "version 0.2.0 has no such page"
+        assert await asyncio.to_thread(obstacle, address) != "", "the page is missing"
         for reason in ("", "healthy members: 3 of 5"):
             port.pages["/sparez"] = probe(lambda reason=reason: reason)
             assert await asyncio.to_thread(obstacle, address) == reason

@@ -1,7 +1,6 @@
 """What is rendered: valid for many versions of Kubernetes, closed in, and of one piece."""
 
 import functools
-from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
@@ -11,7 +10,6 @@ import yaml
 from cluster.config import load_config
 from cluster.config.load import Config
 from cluster.node import HAND_OVER_SECS
-from tests.integration.deploy.backups import check_backups
 from tests.integration.deploy.operator_steps import CLIENTS, TLS, secret
 from tests.integration.deploy.pods import Pod
 from tests.integration.deploy.rendering import ROOT, Objects, no_kubectl, render
@@ -215,18 +213,6 @@ def test_process_1_is_what_passes_signals_on(objects: Objects) -> None:
     for name, template in templates(objects).items():
         (container,) = template["spec"]["containers"]
         assert "command" not in container, name
-
-
-def backup_script(objects: Objects, folder: Path) -> list[str]:
-    """The command of the backup, with its files in `folder`."""
-    template = templates(objects)["CronJob/taskq-backup"]
-    (container,) = template["spec"]["containers"]
-    return [word.replace("/backups", str(folder)) for word in container["args"]]
-
-
-@pytest.mark.parametrize("works", [True, False])
-def test_a_backup_leaves_the_newest(objects: Objects, tmp_path: Path, works: bool) -> None:
-    check_backups(backup_script(objects, tmp_path / "kept"), tmp_path, works)
 
 
 OFFLINE = yaml.safe_load((ROOT / "offline.yaml").read_text("utf-8"))

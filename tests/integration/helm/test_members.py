@@ -66,8 +66,10 @@ def test_the_guard_removes_members_beyond_replicas_that_have_no_pod(monkeypatch)
     monkeypatch.setattr(members, "is_running", lambda node, _: node in running)
     growth, called = members.Growth("q", 3), []
     nodes = [Mock(node_id=name, role="follower") for name in ("old", *map("q-{}".format, range(5)))]
-    answer = Mock(members=nodes, level=1)
+    answer = Mock(members=nodes)
+    empty_map = Mock(pair=lambda key: None)
     client = Mock(call=lambda command: called.append(command) or answer)
+    client.maps = {members.MAP: empty_map}
     assert growth.step(client) == WHOLE, "pods may still be starting"
     monkeypatch.setattr(members, "GONE_SECS", 0)
     assert growth.step(client).startswith("removing q-4")

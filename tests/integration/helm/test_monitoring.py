@@ -26,8 +26,7 @@ def test_every_query_names_the_release() -> None:
 @pytest.mark.skipif(
     not shutil.which("promtool"), reason="there is no promtool (Debian: prometheus)"
 )
-@pytest.mark.parametrize("is_older", [False, True])
-def test_another_release_in_the_namespace_does_not_count(tmp_path: Path, is_older: bool) -> None:
+def test_another_release_in_the_namespace_does_not_count(tmp_path: Path) -> None:
     found = queries(chart(PRODUCTION, "shop", "mine"))
     rules = [{"record": f"q{n}", "expr": runnable(one.text, "mine")} for n, one in enumerate(found)]
     (tmp_path / "all.yaml").write_text(yaml.safe_dump({"groups": [{"name": "a", "rules": rules}]}))
@@ -35,19 +34,15 @@ def test_another_release_in_the_namespace_does_not_count(tmp_path: Path, is_olde
     series = {
         f"tq_is_leader{{{ours}}}": 0,
         f"tq_is_leader{{{theirs}}}": 1,
-        f'tq_broker_queue_depth{{{ours},queue="mail"}}': 1,
-        f'tq_broker_queue_depth{{{ours},queue="shop.news"}}': 2,
-        f'tq_broker_queue_depth{{{ours},queue="shop-news"}}': 4,
-        f'tq_broker_queue_depth{{{theirs},queue="mail"}}': 8,
+        f'tq_queue_demand{{{ours},queue="shop-news",state="running"}}': 4,
         f'tq_queue_demand{{{theirs},queue="mail",state="running"}}': 16,
+        f'tq_queue_demand{{{ours},queue="mail",state="running"}}': 32,
+        f'tq_queue_demand{{{ours},queue="shop.news",state="startable"}}': 64,
     }
-    if not is_older:
-        series[f'tq_queue_demand{{{ours},queue="mail",state="running"}}'] = 32
-        series[f'tq_queue_demand{{{ours},queue="shop.news",state="startable"}}'] = 64
     texts = {one.where: one.text for one in found}
     expected = [
         (texts["alert TaskqNoLeader"], '{namespace="mine"}', 0),
-        (texts["trigger of shop-taskq-worker-mail"], "{}", 3 if is_older else 96),
+        (texts["trigger of shop-taskq-worker-mail"], "{}", 96),
     ]
     case = {
         "interval": "1m",

@@ -35,8 +35,7 @@ def obstacle(nodes: str) -> str:
             status, text = ask(HTTPSConnection(nodes, timeout=TIMEOUT_SECS, context=context))
     except (OSError, HTTPException) as error:
         return f"no ready node answers at {nodes}: {error}"
-    # Version 0.2.0 does not have the page. Then the budget counts only pods.
-    return "" if status in (200, 404) else text or f"status {status}"
+    return "" if status == 200 else text or f"status {status}"
 
 
 class Probe(BaseHTTPRequestHandler):

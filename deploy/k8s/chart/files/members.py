@@ -12,7 +12,7 @@ A shrink removes members before this program learns of the new REPLICAS, and mus
 An install of fewer nodes on kept volumes runs no hook. This program then removes the members beyond
 REPLICAS whose pods do not run.
 
-It must run in the image of any version from 0.2.0 on.
+It must also run in the image of the previous release.
 """
 
 import re
@@ -59,7 +59,7 @@ class Growth:
         running = [one for one in missing if is_running(one, self.name)]
         seen = self._seen.setdefault(status.cluster_id, set())
         # Last of all, because the hook announces before it removes.
-        announced = client.maps[MAP].pair(KEY) if status.level > 1 else None
+        announced = client.maps[MAP].pair(KEY)
         if announced and 0 < int(announced.value) < replicas:
             seen.update(self.addresses)
             return f"adding no members: an upgrade lowers replicas to {int(announced.value)}"

@@ -180,12 +180,11 @@ spec:
           annotations:
             summary: Leases of taskq in {{ $labels.namespace }} are overdue and have not been reclaimed
             description: This is a bug. Please report it with the logs of all nodes.
-        # Webhooks need no worker. Version 0.2.0 does not export their number.
+        # Webhooks need no worker.
         - alert: TaskqNobodyWorks
           expr: >-
             last_over_time(max by (namespace) (
-            tq_tasks_by_state{state="ready"} - tq_webhook_deliveries{state="ready"}
-            or tq_tasks_by_state{state="ready"})[2m:15s]) > 0
+            tq_tasks_by_state{state="ready"} - tq_webhook_deliveries{state="ready"})[2m:15s]) > 0
             and last_over_time(max by (namespace) (tq_workers_connected)[2m:15s]) == 0
           for: 10m
           labels:

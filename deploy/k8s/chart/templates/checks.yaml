@@ -119,10 +119,6 @@
 {{- if and $.Values.restore.from (not (contains `"name":"RESTORE_FROM"` (toJson .spec.template.spec.initContainers))) }}
 {{- fail "restore.from works only for a new release. Install one under another name, or uninstall this one and delete its claims first." }}
 {{- end }}
-{{- $image := (include "taskq.image" (list $ $.Values.image) | fromYaml).image }}
-{{- if and (regexMatch `:0\.[23]\.` $image) (gt (int (.status).replicas) 1) (not .status.readyReplicas) (ne $image (first .spec.template.spec.containers).image) }}
-{{- fail (printf "No node is ready, and nodes before version 0.4 cannot be replaced one by one then. Run `%s delete statefulset %s`, and upgrade again. The tasks stay on the volumes." $kubectl $name) }}
-{{- end }}
 {{- $claim := first .spec.volumeClaimTemplates }}
 {{- $labels := $claim.metadata.labels | default dict }}
 {{- $wanted := $.Values.persistence }}

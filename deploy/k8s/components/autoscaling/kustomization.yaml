@@ -1,5 +1,5 @@
 # Scales the workers by the tasks that run or could start, with KEDA 2.17 or later and a Prometheus.
-# It needs nodes of version 0.5 or later, and must be listed after the component `worker`.
+# List it after the component `worker`.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 

@@ -1,6 +1,6 @@
-# Sends the backups to S3 instead of a claim. List it after the component `backup`. It needs version 0.3
-# of the image taskq-client, and a Secret taskq-s3 with BACKUP_URL (s3://BUCKET/PREFIX/),
-# AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, for servers other than Amazon's, AWS_ENDPOINT_URL.
+# Sends the backups to S3 instead of a claim. List it after the component `backup`. It needs a
+# Secret taskq-s3 with BACKUP_URL (s3://BUCKET/PREFIX/), AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+# and, for servers other than Amazon's, AWS_ENDPOINT_URL.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 

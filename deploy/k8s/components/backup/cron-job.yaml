@@ -34,20 +34,8 @@ spec:
           containers:
             - name: backup
               image: taskq-client
-              # The claim needs room for one backup more than is kept. The lines after `fi` are for
-              # images of version 0.2.0 and earlier, which have no --keep.
-              args:
-                - sh
-                - -ec
-                - |
-                  if taskq backup create --help | grep -q -e --keep; then
-                    exec taskq backup create /backups/ --keep 14
-                  fi
-                  find /backups -name 'taskq-*.part' -mmin +120 -delete
-                  file=/backups/taskq-$(date -u +%Y%m%dT%H%M%SZ).backup
-                  taskq backup create "$file"
-                  taskq backup verify "$file"
-                  ls -1 /backups/taskq-*.backup | head -n -14 | xargs -r rm --
+              # The claim needs room for one backup more than is kept.
+              args: [taskq, backup, create, /backups/, --keep, "14"]
               env:
                 - name: TASKQ_URL
                   value: taskq://taskq:6379

@@ -32,7 +32,7 @@ data: {{- toYaml . | nindent 2 }}
 {{- $series := include "taskq.series" $ }}
 {{- $queues := regexReplaceAll "=[0-9]+" (join "|" $worker.queues) "" | replace "." "[.]" | quote }}
 ---
-{{- /* components/autoscaling/scaled-object.yaml explains the query. Its second line here is for an image before version 0.5. */}}
+{{- /* components/autoscaling/scaled-object.yaml explains the query. */}}
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 {{ include "taskq.metadata" (list $ $name "worker" $own) }}
@@ -57,7 +57,6 @@ spec:
         serverAddress: {{ $prometheus.url | default (printf "http://prometheus-operated.%s.svc:9090" $prometheus.namespace) | quote }}
         query: >-
           sum(max by (queue, state) (tq_queue_demand{ {{- $series }},queue=~{{ $queues }}}))
-          or sum(max by (queue, tier) ({__name__="tq_broker_queue_depth",{{ $series }},queue=~{{ $queues }}}))
           or max(tq_is_leader{ {{- $series }}} == 1) - 1
         ignoreNullValues: "false"
         threshold: {{ quote $scaling.tasksPerReplica }}

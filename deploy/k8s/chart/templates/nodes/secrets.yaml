@@ -2,7 +2,7 @@
 {{- /*
 Generated values are taken from the existing Secret. `helm template`, which Argo CD uses, cannot look that up,
 and finds no list either. Its Secrets are immutable, so that the next sync fails instead of replacing them.
-So is any new Raft secret. Helm itself must be able to add keys, and to roll back to version 0.3.0.
+So is any new Raft secret. Helm itself must be able to add keys, and to roll back.
 */ -}}
 {{- $secrets := dict "raft" dict "clients" dict }}
 {{- if not (or .Values.tls.enabled .Values.raftSecret.existingSecret) }}
