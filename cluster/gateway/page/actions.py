@@ -12,9 +12,6 @@ browser can therefore show the progress, and closing the browser stops the actio
 
 The node writes admin commands to the audit log, but not everyday commands such as a cancellation.
 This module logs the everyday commands that come from the web UI.
-
-`on_tasks` needs a cluster that has been upgraded to feature level 3. `cancel`, `redrive` and
-`delete` also work on older clusters.
 """
 
 from collections import Counter
@@ -27,7 +24,6 @@ import structlog
 
 from cluster.gateway.http.problem import BadRequest, Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
-from cluster.gateway.page.failures import select_group
 from cluster.gateway.page.functions import new_task, paced
 from cluster.gateway.page.search import filter_from
 from cluster.gateway.rest.functions import signal_check
@@ -38,13 +34,11 @@ from taskq.catalogue.function import read_function
 from taskq.client.submission import task_in
 from taskq.commands import (
     CancelTask,
-    DeleteDead,
     DescribeTask,
     PauseQueue,
-    RedriveDead,
     ResumeQueue,
 )
-from taskq.errors import ErrorCode, NotFound, Refusal, TaskqError, as_exception
+from taskq.errors import ErrorCode, NotFound, TaskqError
 from taskq.limits import WALL_MS_MAX
 from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.catalogue import GetFunction
@@ -67,11 +61,6 @@ _REASONS: dict[str, str] = {
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
     SkipReason.LEFT_TO_PARENT: "runs again with its parent",
     SkipReason.UNDONE: "the workflow has run its undos; open the task to run it again",
-}
-_REASON_OF_CODE: dict[str, str] = {
-    ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND,
-    ErrorCode.WRONG_STATE: SkipReason.WRONG_STATE,
-    ErrorCode.ALREADY_EXISTS: SkipReason.KEY_HELD,
 }
 
 # The JSON parameters of a request.
@@ -199,16 +188,6 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     return {"id": str(UUID(bytes=task_id)), "joined": joined}
 
 
-async def redrive(asker: Asker, params: Params) -> dict[str, object]:
-    """Redrives one dead `task`, or a page of the dead tasks in a `group` of failures."""
-    return await _on_dead(asker, params, RedriveDead)
-
-
-async def delete(asker: Asker, params: Params) -> dict[str, object]:
-    """Deletes one dead `task`, or a page of the dead tasks in a `group` of failures."""
-    return await _on_dead(asker, params, DeleteDead)
-
-
 def _command_action(shape: type) -> Action:
     """Returns an action that sends one command of the class `shape`.
 
@@ -238,8 +217,6 @@ ACTIONS: dict[str, Action] = {
     "pause": _command_action(PauseQueue),
     "resume": _command_action(ResumeQueue),
     "cancel": cancel,
-    "redrive": redrive,
-    "delete": delete,
     "signal": signal,
     "run_again": run_again,
     "redrive_from": _command_action(RedriveFrom),
@@ -271,28 +248,6 @@ async def _audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
         raise
     audit.info(command_info.name, **fields, outcome="done")
     return reply
-
-
-async def _on_dead(
-    asker: Asker, params: Params, command: Callable[[list[bytes]], Any]
-) -> dict[str, object]:
-    """Sends the batch `command` for one dead `task`, or for the next page of a `group`."""
-    after = None
-    if "task" in params:
-        task_ids = [id_of(_text(params, "task"))]
-    else:
-        task_ids, _, after = await select_group(asker, params)
-    answers = []
-    if task_ids:
-        answers = (await asker.act(command(task_ids))).answers
-    refusals = [Refusal(*fields) for accepted, fields in answers if not accepted]
-    if refusals and "task" in params:
-        raise as_exception(refusals[0])
-    reasons = [
-        (_REASON_OF_CODE.get(refusal.code, refusal.code), refusal.message) for refusal in refusals
-    ]
-    skipped = _skipped(reasons, single=False)
-    return {"done": len(task_ids) - len(refusals), "skipped": skipped, "after": after}
 
 
 def _skipped(reasons: Sequence[tuple[str, str]], *, single: bool) -> list[tuple[str, int]]:

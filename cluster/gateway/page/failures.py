@@ -1,28 +1,22 @@
 """Groups failed tasks by their name and error, for the web UI.
 
-A failed task is either retrying or dead. A dead task has failed for good. This module
-builds the view of the groups. It also finds the dead tasks of one group, so that a user can act on
-all of them.
+A failed task is either retrying or dead. A dead task has failed for good.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.page.asking import (
     PAGE_COUNT,
     Asker,
     Params,
-    cursor_of,
-    cursor_text,
-    number_of,
     queue_of,
 )
 from cluster.gateway.page.rows import error_fields, wall_ms_of
 from cluster.gateway.page.survey import Survey
 from taskq.client.views import Failure, added_up
-from taskq.commands import GetStats, ListDead, ListFailures, ListTasks
+from taskq.commands import ListFailures, ListTasks
 from taskq.limits import FAILURE_SCAN_MAX
 from taskq.results import FailureGroup, TaskState, TaskView
 from taskq.text.error_text import ErrorCause, any_message, cause_of
@@ -34,8 +28,6 @@ SEEN_MAX = 5_000
 GROUP_COUNT = 100
 # How many dead tasks, and how many retrying tasks, are listed directly for a single queue.
 LISTED_MAX = 500
-# How many dead tasks one request examines when it counts a group or acts on it.
-PIECE_COUNT = 500
 # A group counts as inactive if its last failure is this much older than the newest failure.
 RECENT_MS = 3_600_000
 
@@ -182,57 +174,3 @@ def _group_row(group: Failure) -> dict[str, object]:
         "last": wall_ms_of(group.last_at),
         "task": str(group.task_id),
     }
-
-
-class GroupPage(NamedTuple):
-    """The members of a group that were found in one page of dead tasks."""
-
-    task_ids: list[bytes]
-    seen: int  # how many dead tasks were examined
-    after: str | None  # the cursor of the next page, or None at the end
-
-
-async def count_group(asker: Asker, params: Params) -> dict[str, object]:
-    """Counts the members of a group in one page of dead tasks.
-
-    Only tasks that died up to `died_until` count. The default is the cluster's current time.
-    """
-    died_until = number_of(params.get("died_until"), default=0)
-    if not died_until:
-        died_until = (await asker.act(GetStats())).wall_ms
-    group = [params.get(name, "") for name in ("name", "error", "message")]
-    page = await _group_page(asker, params, group, died_until)
-    return {"count": len(page.task_ids), "seen": page.seen, "after": page.after, "now": died_until}
-
-
-async def select_group(asker: Asker, params: Mapping[str, Any]) -> GroupPage:
-    """Returns the next page of the tasks in `group` that died up to the time `until`.
-
-    `group` is the list [name, error, message]. Raises Problem if these parameters are invalid.
-    """
-    group = params.get("group")
-    until = params.get("until")
-    if not isinstance(group, list) or len(group) != 3 or type(until) is not int:
-        raise BadRequest("expected: task, or group (name, error, message) and until")
-    return await _group_page(asker, params, group, until)
-
-
-async def _group_page(
-    asker: Asker, params: Mapping[str, Any], group: Sequence[str], until: int
-) -> GroupPage:
-    """Reads one page of dead tasks in the order of their deaths, and picks the group's members.
-
-    Tasks that died after `until` are ignored. Otherwise, when a user retries a group, a task that
-    dies again at once would reappear on a later page, and be retried forever.
-    """
-    page = await asker.act(ListDead(queue_of(params), cursor_of(params.get("after")), PIECE_COUNT))
-    views = [view for view in page.tasks if view.ended_wall_ms <= until]
-    name, error, message = group
-    task_ids = [
-        view.task_id
-        for view in views
-        if view.name == name and _cause(view).matches(str(error), str(message))
-    ]
-    has_passed_until = len(views) < len(page.tasks)
-    after = None if has_passed_until else cursor_text(page.after)
-    return GroupPage(task_ids, len(views), after)

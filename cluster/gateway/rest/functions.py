@@ -92,7 +92,7 @@ class FunctionCalls:
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"kwargs: {error}") from None
         except ValueError as error:
             raise BadRequest(str(error)) from error
-        document, status = await self._submits.send(request, caller, task, idempotency_key)
+        document, status = await self._submits.send(request, caller, task)
         document.setdefault("joined", False)
         if wait_ms is not None:
             del task  # free the payload before the long wait

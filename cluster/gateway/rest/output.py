@@ -39,7 +39,6 @@ from taskq.messages.output import (
     ValueName,
     ValueWrite,
     Write,
-    WriteOutput,
     WriteValues,
 )
 from taskq.messages.steps import MaybeName
@@ -82,7 +81,7 @@ class RunWrite(NamedTuple):
     values: Annotated[_Values, "values that the run has set"] = []  # noqa: RUF012
 
 
-def write_command(task_id: bytes, token: int, request: RunWrite) -> WriteOutput | WriteValues:
+def write_command(task_id: bytes, token: int, request: RunWrite) -> WriteValues:
     """Builds the command for one write of the run that holds the lease `token`."""
     # In the protocol, an empty piece or line marks lost output. So skip empty pieces, and send an
     # empty line as a space.
@@ -92,9 +91,6 @@ def write_command(task_id: bytes, token: int, request: RunWrite) -> WriteOutput 
     write = Write(
         task_id, token, request.sequence, parts, lines, request.progress, request.progress_of
     )
-    if not request.values:
-        # Prefer `WriteOutput`, because older clusters do not support `WriteValues`.
-        return WriteOutput([write])
     return WriteValues([ValueWrite(*write, [NewValue(*value) for value in request.values])])
 
 

@@ -41,7 +41,6 @@ class Submits:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._repeats = repeats.Repeats(broker)
 
     async def answer(
         self, request: Request, caller: Caller, queue: str, properties: dict[str, object]
@@ -70,22 +69,18 @@ class Submits:
         key: str | None,
     ) -> Response:
         task = await body_of(request).paced(read_task(properties, queue, key))
-        document, status = await self.send(request, caller, task, key)
+        document, status = await self.send(request, caller, task)
         return JSONResponse(document, status, location_of(request, document))
 
     async def send(
-        self, request: Request, caller: Caller, task: NewTask, key: str | None
+        self, request: Request, caller: Caller, task: NewTask
     ) -> tuple[dict[str, Any], int]:
         """Submits one task, and returns the JSON object and the HTTP status of the response.
 
-        If `key` is set, the task must already have the id that `repeats.with_key` assigns.
+        If the request has an idempotency key, pass the task that `repeats.with_key` returns.
         """
         has_client_terms = _has_client_terms(task)
         queue = task.queue
-        if key is not None:
-            # On an older cluster, this compares the task with its earlier submission, and removes
-            # the fingerprint.
-            (task,) = await self._repeats.checked([task])
         # Predict the id under which the cluster will store the task.
         expected_id = task.id  # None if the task has no id yet
         if task.id and FINGERPRINT in task.terms:
@@ -95,7 +90,7 @@ class Submits:
         # Generate the id if it is missing, and attach the request's trace context.
         task = carrying(with_ids(task), context_of(request.headers.items()))
         if task.terms:
-            batch_reply = await self._repeats.enqueue(caller, Enqueue([task]))
+            batch_reply = await repeats.enqueue(self._broker, caller, Enqueue([task]))
             reply = Enqueued(*only_answer(batch_reply))
             own_id = expected_id or task.id  # `task.id` is always set by now
             if reply.task_id != own_id:  # an existing task has the same `unique` option
@@ -119,12 +114,10 @@ class Submits:
         tasks = await body.paced(read_batch(properties, queue, key))
         atomic = fields_by_name(Enqueue)["atomic"].read(properties.get("atomic", False))
         answer_class = Enqueued if atomic or any(map(_has_client_terms, tasks)) else Submitted
-        if key is not None:
-            tasks = await self._repeats.checked(tasks)
         trace_context = context_of(request.headers.items())
         if atomic or any(task.terms for task in tasks):
-            reply = await self._repeats.enqueue(
-                caller, carrying(Enqueue(tasks, atomic), trace_context)
+            reply = await repeats.enqueue(
+                self._broker, caller, carrying(Enqueue(tasks, atomic), trace_context)
             )
         else:
             batch = SubmitTasks([_without_terms(task) for task in tasks])
@@ -191,6 +184,6 @@ def _has_client_terms(task: NewTask) -> bool:
 
 
 def _without_terms(task: NewTask) -> SubmitTask:
-    """Converts a task to a `SubmitTask`, which is cheaper and works on older clusters too."""
+    """Converts a task to a `SubmitTask`, which is cheaper."""
     # `NewTask` begins with the same fields as `SubmitTask`.
     return SubmitTask._make(task[: len(SubmitTask._fields)])

@@ -132,7 +132,7 @@ class Broker:
         if type(command) is ClaimTask:
             return await self._claim(caller, command, secs, reservation)
         if type(command) is PutQueue:
-            command = plainest(command)  # use the older `CreateQueue` if it is sufficient
+            command = plainest(command)  # `CreateQueue` also compares default settings
         if type(command) is PauseRun:
             return await self._pause(caller, command, secs)
         if reservation is None:

@@ -36,8 +36,6 @@ const HIDDEN_TAB_POLL_MS = 30_000;
 const POLL_PAUSE_MIN_MS = POLL_MS / 4;
 // How long a message about a successful action is shown.
 const MESSAGE_MS = 10_000;
-// The feature level that introduced searches and bulk actions.
-const SEARCH_LEVEL = 3;
 // The hash of the UI's files, which is the name of the folder that they are served from.
 const FILES_VERSION = import.meta.url.split("/").at(-2);
 
@@ -90,7 +88,6 @@ const page = {
   login: null, // {message} while the login form is shown
   isRestricted,
   may,
-  canSearch: () => page.head.feature_level >= SEARCH_LEVEL,
   confirm: (question, action) => openDialog(question, action, finishAction),
   draw,
 };

@@ -76,20 +76,6 @@ const LOST_RESPONSE_NOTE =
   "An answer of the cluster was lost. " +
   "More tasks may have been changed, also among the skipped ones.";
 
-// Counts and changes the tasks of a filter, one page per request.
-const FILTER_REQUESTS = {
-  count: (filter, countedAt, after) => fetchScanPage("count", { ...filter, after }),
-  act: (action, filter, countedAt, after) =>
-    sendAction("tasks", { action, filter, as_of: countedAt, after }),
-};
-// Does the same below feature level 3, where a filter can only be a group of dead tasks.
-const GROUP_REQUESTS = {
-  count: (filter, countedAt, after) =>
-    fetchScanPage("group", { ...filter, died_until: countedAt, after }),
-  act: (action, { queue, name = "", error, message }, countedAt, after) =>
-    sendAction(action, { group: [name, error, message], queue, until: countedAt, after }),
-};
-
 // Asks whether to act on all tasks that match a filter.
 //
 // `options` may limit the `states`, and replace parts of the question. With `purge`, a cancellation
@@ -174,7 +160,6 @@ class FilterAction {
     this.action = action;
     this.filter = filter;
     this.isPurge = isPurge;
-    this.requests = page.canSearch() ? FILTER_REQUESTS : GROUP_REQUESTS;
     // The count of each state, and how far the action has come in it.
     this.parts = states.map((state) => ({ state, count: 0, cursor: null, isDone: false }));
   }
@@ -202,8 +187,8 @@ class FilterAction {
         const { handledCount, expectedCount } = outcome;
         const status = `${formatCount(handledCount)} of ${formatCount(expectedCount)} done.`;
         report(status, handledCount, expectedCount);
-        const request = this.requests.act(action, filter, this.#countedAt, part.cursor);
-        const response = await outcome.record(request);
+        const body = { action, filter, as_of: this.#countedAt, after: part.cursor };
+        const response = await outcome.record(sendAction("tasks", body));
         part.cursor = response.after;
         part.isDone = !response.after;
       }
@@ -216,7 +201,7 @@ class FilterAction {
     const examinedBefore = this.#examinedCount;
     let cursor = null;
     do {
-      const response = await this.requests.count(filter, this.#countedAt, cursor);
+      const response = await fetchScanPage("count", { ...filter, after: cursor });
       this.#countedAt ||= response.now;
       part.count += response.count;
       this.#matchCount += response.count;

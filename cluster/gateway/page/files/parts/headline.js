@@ -1,7 +1,7 @@
 // Summarizes the cluster in one sentence, and records its curves while the page is open.
 
 import { queueUrl, viewUrl } from "./address.js";
-import { link, taskListUrl } from "./pieces.js";
+import { link } from "./pieces.js";
 import {
   atLeast,
   capitalize,
@@ -88,7 +88,7 @@ function failureProblems(page) {
     return [failed > 0 && `${countInWords(failed, "run")} failed in the last ${minutes} min`];
   }
   return failedStates.map((state) => {
-    const url = taskListUrl(page, { state }) ?? viewUrl("failures");
+    const url = viewUrl("tasks", { state });
     return link(url, `${formatCount(states[state])} ${state}`);
   });
 }

@@ -51,7 +51,7 @@ export class Output {
     this.progress = task.progress === null ? null : { done: task.progress, of: task.progress_of };
     const isFullyRead =
       ENDED_STATES.includes(task.state) && this.#fullyReadAttempt === task.attempt;
-    if (isFullyRead || document.hidden || !page.canSearch()) return;
+    if (isFullyRead || document.hidden) return;
     if (task.has_output || task.state === "leased") this.#stream(page, task);
   }
 

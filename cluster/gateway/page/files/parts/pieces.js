@@ -1,6 +1,6 @@
 // Small elements that several views use.
 
-import { navigate, queueUrl, viewUrl } from "./address.js";
+import { navigate, viewUrl } from "./address.js";
 import { h, own } from "./dom.js";
 import { capitalize, dash, formatCount } from "./words.js";
 
@@ -118,35 +118,10 @@ export function emptyPageNote(page, nextCursor, emptyListText) {
   return emptyNote(emptyListText);
 }
 
-// Returns the address that lists the tasks of a filter, or null if the cluster cannot list them.
-export function taskListUrl(page, filter) {
-  if (page.canSearch()) return viewUrl("tasks", filter);
-  const { queue, state, ...otherConditions } = filter;
-  if (!queue || Object.keys(otherConditions).length > 0) return null;
-  return queueUrl(queue, { state });
-}
-
 // Draws a count that links to its tasks.
-export function countLink(page, count, filter, text = formatCount(count), className = "count") {
+export function countLink(count, filter, text = formatCount(count), className = "count") {
   if (!count) return dash();
-  const href = taskListUrl(page, filter);
-  return h(href ? "a" : "span", { class: className, href }, text);
-}
-
-// Draws a section in place of a feature that needs feature level 3.
-export function upgradeNotice(page, feature) {
-  const advice = [
-    `The cluster runs at level ${page.head.feature_level}. `,
-    "Install this version on every node, and then run ",
-    h("code", {}, "taskq cluster upgrade"),
-    ".",
-  ];
-  return h(
-    "section",
-    { key: "upgrade" },
-    h("h2", {}, `${feature} needs feature level 3`),
-    h("p", {}, advice),
-  );
+  return h("a", { class: className, href: viewUrl("tasks", filter) }, text);
 }
 
 // Draws a progress bar. `total` is an estimate, or null if it is unknown.

@@ -38,7 +38,7 @@ function deadTaskButtons(page, task) {
 }
 
 function endedTaskButtons(page, task) {
-  if (!page.may("act") || !page.canSearch()) return null;
+  if (!page.may("act")) return null;
   const canRetry = task.state !== "completed" && task.arguments !== null && !page.data.workflow;
   const confirmRetry = () => confirmForTasks(page, "redrive", [task]);
   const confirmDelete = () => confirmForTasks(page, "delete", [task], () => goToQueue(task));
@@ -51,7 +51,7 @@ function endedTaskButtons(page, task) {
 function openTaskButtons(page, task) {
   const { workflow } = page.data;
   const isDueLater = ["scheduled", "retrying"].includes(task.state) && !task.suspended;
-  const canRunNow = isDueLater && page.may("act") && page.canSearch();
+  const canRunNow = isDueLater && page.may("act");
   const takesSignals = workflow && task.name !== "taskq.graph";
   const confirmRunNow = () => confirmForTasks(page, "run_now", [task]);
   return [
@@ -68,7 +68,7 @@ function retryDeadButton(page, task) {
   if (task.parent) text += CHILD_WARNING;
   const question = { title: "Retry this task?", text, yes: "Retry" };
   const retry = async () => {
-    await actOnDeadTask(page, "redrive", task);
+    await actOnTask("redrive", task);
     if (!step) return "The task is queued again.";
     return (
       "The task is queued again, but will raise its stored error. " +
@@ -87,15 +87,10 @@ function deleteDeadButton(page, task) {
     yes: "Delete",
   };
   return dangerButton(page, question, async () => {
-    await actOnDeadTask(page, "delete", task);
+    await actOnTask("delete", task);
     goToQueue(task);
     return "The task is deleted.";
   });
-}
-
-// Redrives or deletes a dead task. From feature level 3 on, a task that has changed is left alone.
-function actOnDeadTask(page, action, task) {
-  return page.canSearch() ? actOnTask(action, task) : sendAction(action, { task: task.id });
 }
 
 function deadWorkflowCancelButtons(page, task) {

@@ -87,7 +87,7 @@ function groupItem(page, group, isComplete, queue) {
   const states = ["retrying", "dead"].filter((state) => group[state] > 0);
   const pills = states.map((state) => {
     const text = `${atLeast(group[state], isComplete)} ${state}`;
-    return countLink(page, group[state], { ...filter, state }, text, `pill ${state}`);
+    return countLink(group[state], { ...filter, state }, text, `pill ${state}`);
   });
   const hasButtons = group.dead > 0 && page.may("act");
   const buttons = ["redrive", "delete"].map((action) => groupButton(page, action, group, filter));
@@ -139,7 +139,7 @@ function groupButton(page, action, group, filter) {
 
 function queuesSection(page) {
   const { queues, queue_count: queueCount } = page.data;
-  const rows = queues.map((counts) => queueRow(page, counts));
+  const rows = queues.map(queueRow);
   const unlistedCount = queueCount - queues.length;
   return h(
     "section",
@@ -150,13 +150,13 @@ function queuesSection(page) {
   );
 }
 
-function queueRow(page, { name: queue, retrying, dead }) {
+function queueRow({ name: queue, retrying, dead }) {
   return h(
     "tr",
     { key: queue },
     h("th", { scope: "row" }, h("a", { href: viewUrl("failures", { queue }) }, shorten(queue, 40))),
-    cell("num warn", countLink(page, retrying, { queue, state: "retrying" })),
-    cell("num err", countLink(page, dead, { queue, state: "dead" })),
+    cell("num warn", countLink(retrying, { queue, state: "retrying" })),
+    cell("num err", countLink(dead, { queue, state: "dead" })),
   );
 }
 

@@ -12,7 +12,6 @@ import {
   note,
   numberedPager,
   table,
-  upgradeNotice,
 } from "../parts/pieces.js";
 import {
   atLeast,
@@ -54,7 +53,6 @@ export const namesView = {
 
 function draw(page) {
   const { names, count, complete, unlisted, counting } = page.data;
-  if (!names) return upgradeNotice(page, "The view by task name");
   const hasAllNames = complete && !unlisted && !counting;
   const allQueuesLink = page.query.queue && link(changedUrl(page, { queue: "" }), "All queues");
   return h(
@@ -107,7 +105,7 @@ function nameRow(page, stats) {
   const filter = { queue: page.query.queue, name, unnamed: name ? null : "1" };
   const stateCount = (state) => {
     const text = atLeast(stats[state], !page.data.counting);
-    return countLink(page, stats[state], { ...filter, state }, text);
+    return countLink(stats[state], { ...filter, state }, text);
   };
   const runTime = (ms) => (stats.completed_runs ? formatDuration(ms) : dash());
   const countedSince = stats.since > 0 && `Since ${formatDate(stats.since)}`;

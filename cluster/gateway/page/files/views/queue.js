@@ -61,13 +61,6 @@ function purgeButton(page, { name }) {
 
 function confirmPurge(page, queueName) {
   const title = `Purge ${queueName}?`;
-  if (!page.canSearch()) {
-    const text =
-      "The page can purge a queue from feature level 3 on. " +
-      `Run “taskq cluster upgrade”, or use “taskq queues purge ${queueName}”.`;
-    page.confirm({ title, text, yes: null });
-    return;
-  }
   const options = { states: PURGED_STATES, purge: true, title, yes: "Purge" };
   confirmForFilter(page, "cancel", { queue: queueName }, options);
 }
@@ -105,7 +98,7 @@ function countsByState(queue) {
 
 function countsSection(page, queue) {
   const counts = { ...countsByState(queue), scheduled: scheduledCount(queue) };
-  const stateCount = (state) => countLink(page, counts[state], { queue: queue.name, state });
+  const stateCount = (state) => countLink(counts[state], { queue: queue.name, state });
   const lag = queueLag(queue, page.head.now);
   const suspended = queue.suspended > 0 && h("small", {}, stateCount("suspended"), " suspended");
   const facts = [
@@ -130,19 +123,19 @@ function tasksSection(page, queue, state) {
   return h(
     "section",
     { key: "tasks" },
-    h("h2", {}, "Tasks", h("span", {}, "the oldest first"), relatedLinks(page, queue.name, state)),
+    h("h2", {}, "Tasks", h("span", {}, "the oldest first"), relatedLinks(queue.name, state)),
     stateTabs(queue, state),
     rows.length > 0 ? table(COLUMNS, rows) : emptyPageNote(page, nextCursor, emptyText),
     cursorPager(page, nextCursor, (after) => queueUrl(queue.name, { state, after })),
   );
 }
 
-function relatedLinks(page, queue, state) {
+function relatedLinks(queue, state) {
   return h(
     "span",
     { class: "acts" },
-    page.canSearch() && link(viewUrl("tasks", { queue, state }), "Open as a list"),
-    page.canSearch() && link(viewUrl("names", { queue }), "By name"),
+    link(viewUrl("tasks", { queue, state }), "Open as a list"),
+    link(viewUrl("names", { queue }), "By name"),
     link(viewUrl("failures", { queue }), "Failures"),
   );
 }

@@ -117,7 +117,7 @@ function mayHaveUnrecordedQueues(page) {
 function queueRow(page, queue) {
   const lag = queueLag(queue, page.head.now);
   const lagClass = LAG_CLASSES[queue.level] ?? "";
-  const stateCount = (count, state) => countLink(page, count, { queue: queue.name, state });
+  const stateCount = (count, state) => countLink(count, { queue: queue.name, state });
   return h(
     "tr",
     { key: queue.name },
@@ -161,7 +161,7 @@ function queueHeader(queue, lag) {
 
 // Draws the number of waiting tasks: those that are ready, and those that no worker knows.
 function waitingCounts(page, queue) {
-  const ready = countLink(page, queue.waiting, { queue: queue.name, state: "ready" });
+  const ready = countLink(queue.waiting, { queue: queue.name, state: "ready" });
   if (!queue.unknown) return ready;
   const unknown = unknownTasksLink(page, queue, " unknown");
   return queue.waiting ? [ready, h("small", {}, unknown)] : unknown;
@@ -224,7 +224,7 @@ export function unknownTasksText({ unknown_names: names, unknown_name_count: nam
 export function unknownTasksLink(page, queue, suffix = "") {
   const text = atLeast(queue.unknown, page.head.unknown_complete) + suffix;
   const filter = { queue: queue.name, state: "scheduled" };
-  return countLink(page, queue.unknown, filter, text, "count unknown");
+  return countLink(queue.unknown, filter, text, "count unknown");
 }
 
 // Returns the number of scheduled tasks, without those that no worker knows. The cluster stores

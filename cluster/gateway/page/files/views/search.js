@@ -3,7 +3,7 @@
 
 import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
-import { emptyNote, link, note, upgradeNotice } from "../parts/pieces.js";
+import { emptyNote, link, note } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
 import { atLeast, capitalize, formatCount, shorten } from "../parts/words.js";
@@ -32,7 +32,7 @@ function refresh(page) {
     return;
   }
   const text = page.query.q;
-  if (local.textSearch || !text || !page.canSearch()) return;
+  if (local.textSearch || !text) return;
   const hasMatches = data.tagged.length > 0 || data.ids.tasks.length > 0;
   local.textSearch = new Scan("tasks", { text }, page.draw);
   local.textSearch.run(hasMatches ? PAGE_COUNT_AFTER_MATCH : Infinity);
@@ -47,9 +47,8 @@ function draw(page) {
   return [
     tagged.map((matches) => tagSection(page, matches)),
     ids.tasks.length > 0 && idSection(page, ids, text),
-    tagged.length === 0 && page.canSearch() && noTagSection(text),
+    tagged.length === 0 && noTagSection(text),
     queuesAndNamesSection(page.data, text),
-    !page.canSearch() && upgradeNotice(page, "Searching tags, arguments and errors"),
     page.local.textSearch && textSection(page, text),
   ];
 }

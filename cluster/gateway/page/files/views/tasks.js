@@ -6,7 +6,7 @@
 import { viewUrl } from "../parts/address.js";
 import { ACTIONS, applicableStates, confirmForFilter, confirmForTasks } from "../parts/bulk.js";
 import { h } from "../parts/dom.js";
-import { button, cursorPager, emptyNote, upgradeNotice } from "../parts/pieces.js";
+import { button, cursorPager, emptyNote } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import {
   currentFilter,
@@ -41,7 +41,7 @@ export const tasksView = {
     page.local.counter = null;
     reload(page);
   },
-  above: (page) => page.head && page.canSearch() && filterForm(page),
+  above: (page) => page.head && filterForm(page),
   draw,
 };
 
@@ -53,7 +53,7 @@ function stopScans({ local }) {
 
 function refresh(page) {
   const { local } = page;
-  if (!page.canSearch() || local.nextSearch) return;
+  if (local.nextSearch) return;
   if (!local.search) reload(page);
   else if (isCheapToReload(local) && !isInUse(local)) reload(page, () => !isInUse(local));
 }
@@ -122,7 +122,6 @@ async function recount(page) {
 }
 
 function draw(page) {
-  if (!page.canSearch()) return upgradeNotice(page, "The list of tasks");
   const { search, selectedIds } = page.local;
   if (!search) return emptyNote("Loading…");
   const title = hasConditions(search.filter) ? "Matching tasks" : "All tasks";

@@ -69,7 +69,7 @@ export function failedDeployNotice(worker) {
 
 function workerTable(page, workers) {
   const { seen, complete } = page.data;
-  const hasButtons = page.may("act") && page.canSearch();
+  const hasButtons = page.may("act");
   const rows = workers.map((worker) => workerRow(page, worker, hasButtons));
   const ending = complete ? "." : `, among ${formatCount(seen)} that were examined.`;
   const failedNote = note("Failed: dead and retrying tasks that the worker ran last", ending);

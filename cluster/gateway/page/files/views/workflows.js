@@ -14,8 +14,6 @@ import {
 } from "../parts/pieces.js";
 import { capitalize, formatCount, formatWait, shorten } from "../parts/words.js";
 
-// The feature level that introduced these counts.
-const WAIT_COUNTS_LEVEL = 4;
 const COLUMNS = [["Waiting for"], ["Workflows", "num"]];
 
 export const workflowsView = {
@@ -43,11 +41,11 @@ function draw(page) {
 }
 
 export function waitTable(page, waits) {
-  const rows = waits.rows.map((wait) => waitRow(page, wait));
+  const rows = waits.rows.map(waitRow);
   return [rows.length > 0 && table(COLUMNS, rows), waitTableNote(page, waits)];
 }
 
-function waitRow(page, { workflows: count, ...conditions }) {
+function waitRow({ workflows: count, ...conditions }) {
   const filter = { state: "suspended", ...conditions };
   const { waits_for: wait, name, queue } = conditions;
   return h(
@@ -59,7 +57,7 @@ function waitRow(page, { workflows: count, ...conditions }) {
       h("a", { href: viewUrl("tasks", filter) }, capitalize(formatWait(wait))),
       h("small", {}, shorten(name, 40), " in ", shorten(queue, 30)),
     ),
-    cell("num", countLink(page, count, filter)),
+    cell("num", countLink(count, filter)),
   );
 }
 
@@ -68,10 +66,5 @@ function waitTableNote(page, { rows, complete }) {
   if (complete && rows.length > 0) return null;
   if (complete)
     return emptyNote(page.query.find ? "No matching workflows." : "No workflow is suspended.");
-  if (page.head.feature_level < WAIT_COUNTS_LEVEL) {
-    return note(
-      `These counts need feature level ${WAIT_COUNTS_LEVEL}: run “taskq cluster upgrade”.`,
-    );
-  }
   return note("Only some of the workflows are counted here.");
 }
