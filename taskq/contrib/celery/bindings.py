@@ -30,7 +30,7 @@ STREAM_BINDING_SECONDS = 300.0
 class Binding(NamedTuple):
     """A route from an exchange to a queue or stream.
 
-    It is stored as a JSON list. Do not change the fields: version 0.2.0 expects exactly these.
+    It is stored as a JSON list. Do not change the fields: stored bindings have exactly these.
     """
 
     exchange: str

@@ -69,8 +69,7 @@ class Leases:
     """
 
     def __init__(self, location: Location, options: Options, wake: Callable[[], None]) -> None:
-        # The worker's name in the cluster. It must end with the channel number, because
-        # `records.py` assumes that a worker without that number runs taskq 0.2.0.
+        # The worker's name in the cluster. The number tells the channels of one process apart.
         self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
         self._client = location.client
         self._options = options
