@@ -17,7 +17,6 @@ from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.client.views import QueueStatus, WaitReason
-from taskq.errors import ErrorCode, InvalidRequest
 from taskq.text.duration import duration_text
 
 if TYPE_CHECKING:
@@ -113,18 +112,12 @@ def list_queues(client: Client, as_json: bool) -> None:
 def _reasons_of(client: Client, queues: Iterable[QueueStatus]) -> dict[str, WaitReason]:
     """Returns the reason why each queue's next task is waiting, by queue name.
 
-    Only queues with ready or scheduled tasks are included. The result is empty if the nodes are too
-    old to support this query.
+    Only queues with ready or scheduled tasks are included.
     """
     names = [queue.name for queue in queues if queue.ready or queue.scheduled]
     if not names:
         return {}
-    try:
-        reasons = client.explain_queues(names)
-    except InvalidRequest as error:
-        if error.code != ErrorCode.UNKNOWN_MESSAGE:
-            raise
-        return {}
+    reasons = client.explain_queues(names)
     return {name: reason for name, reason in zip(names, reasons, strict=True) if reason}
 
 

@@ -4,8 +4,7 @@ Each command acts on a list of task ids, or on all tasks that match a filter. Th
 options and prints the outcome, and `verbs.py` sends the requests.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -20,10 +19,8 @@ from taskq.cli.tasks.verbs import Outcome, Rewind, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
-from taskq.errors import RequestRefused
 from taskq.messages.actions import SkipReason
 from taskq.results import TaskState
-from taskq.text.refusal_text import advises_upgrade
 
 _EPILOG = (
     "With a filter or --all, the command counts the matching tasks and asks for confirmation. Tasks"
@@ -211,10 +208,7 @@ def redrive_command(
     """
     id_count = len(selection_options["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
-    # `taskq dead redrive` also works on old clusters, but only without --from and --from-start.
-    error_context = _suggesting_dead_command("redrive") if rewind is None else nullcontext()
-    with error_context:
-        outcome = verbs.redrive(client, _selection(client, **selection_options), rewind, yes=yes)
+    outcome = verbs.redrive(client, _selection(client, **selection_options), rewind, yes=yes)
     _report_and_exit(outcome, as_json)
 
 
@@ -225,8 +219,7 @@ def delete_command(client: Client, yes: bool, as_json: bool, **selection_options
     Waiting tasks are cancelled first. Running tasks are kept, and so are tasks that change their
     state during the confirmation prompt.
     """
-    with _suggesting_dead_command("delete"):
-        outcome = verbs.delete(client, _selection(client, **selection_options), yes=yes)
+    outcome = verbs.delete(client, _selection(client, **selection_options), yes=yes)
     _report_and_exit(outcome, as_json)
 
 
@@ -254,21 +247,6 @@ def _selection(
         return Selection(None, where)
     distinct_ids = list(dict.fromkeys(resolve_ids(client, ids_or_prefixes)))
     return Selection(distinct_ids, where)
-
-
-@contextmanager
-def _suggesting_dead_command(verb: str) -> Iterator[None]:
-    """Suggests `taskq dead VERB` in the error if the cluster's feature level is too low.
-
-    The feature level is a number that determines which requests the cluster supports.
-    """
-    try:
-        yield
-    except RequestRefused as error:
-        if not advises_upgrade(error.message):
-            raise
-        hint = f"for dead tasks, `taskq dead {verb}` works at every level"
-        raise type(error)(error.code, f"{error.message}; {hint}") from None
 
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:

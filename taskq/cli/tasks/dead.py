@@ -279,10 +279,7 @@ def delete_dead(
 def _selection(
     client: Client, ids_or_prefixes: tuple[IdOrPrefix, ...], queue: str | None, every: bool
 ) -> Selection:
-    """Returns the selected dead tasks as a list of ids.
-
-    The ids are collected here, because older clusters cannot select the tasks by a filter.
-    """
+    """Returns the selected dead tasks as a list of ids."""
     selectors = [bool(ids_or_prefixes), queue is not None, every]
     if selectors.count(True) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")

@@ -50,7 +50,7 @@ from taskq.client.submitting.options import options_in
 from taskq.client.timeouts import ASK_SECONDS
 from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
 from taskq.commands import DescribeTask, QueryStatus
-from taskq.errors import ConnectionFailed, TaskError, TaskqError, Unavailable
+from taskq.errors import ConnectionFailed, TaskqError, Unavailable
 from taskq.functions.failure import first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.messages import sealed
@@ -110,9 +110,7 @@ def status_command(
     with connected(url, request_timeout) as client:
         status = client.status(resolve_id(client, id_or_prefix), args=not no_args)
         if watch:
-            _watch(
-                client, status, TaskWatch(client, status.id, keys, request_timeout), as_json=as_json
-            )
+            _watch(status, TaskWatch(client, status.id, keys, request_timeout), as_json=as_json)
             status = client.status(status.id, args=not no_args)
         report_task(
             client,
@@ -129,15 +127,14 @@ def _print_end(document: dict[str, Any]) -> None:
     print_json_line({"event": "end", "task": document})
 
 
-def _watch(client: Client, status: TaskStatus, watch: TaskWatch, *, as_json: bool) -> None:
+def _watch(status: TaskStatus, watch: TaskWatch, *, as_json: bool) -> None:
     """Shows the task's output and progress until the task ends."""
     if status.waits is not None and not as_json:
         note(f"Task {status.id}: {status.waits.text}")
-    has_ended = watch.print_events() if as_json else watch.show(stderr=False)
-    if not has_ended:
-        # The node is too old to stream output, so only wait for the task to end.
-        with suppress(TaskError):
-            client.result(status.id)
+    if as_json:
+        watch.print_events()
+    else:
+        watch.show(stderr=False)
 
 
 def report_task(

@@ -31,12 +31,11 @@ from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client import Client
 from taskq.client.features.search import FoundTask
 from taskq.client.views import TaskStatus, WaitReason
-from taskq.errors import InvalidRequest
 from taskq.functions.failure import first_line
 from taskq.text.tag import ANY_LABEL, has_value
 from taskq.text.visible import visible_line
 
-# The filters that a plain listing supports. Other filters need a search, which old clusters lack.
+# The filters that a plain listing supports. Other filters need a search.
 _BASIC_FILTERS = {"queue", "state", "name"}
 
 # On a terminal narrower than this, the details are printed below each task instead of in columns.
@@ -175,10 +174,7 @@ def _search(
 
 def _suggest_tags(client: Client, value: str) -> None:
     """Suggests existing tags that have this value, such as `order_id:4711` for "4711"."""
-    try:
-        tasks = list(client.search(tag=ANY_LABEL + value, limit=50, args=False))
-    except InvalidRequest:  # Older clusters (below feature level 3) do not support tags.
-        return
+    tasks = client.search(tag=ANY_LABEL + value, limit=50, args=False)
     for tag in dict.fromkeys(tag for task in tasks for tag in task.tags):
         if has_value(tag, value):
             note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")

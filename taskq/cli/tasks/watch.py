@@ -13,16 +13,12 @@ from taskq.cli.terminal.live_output import PAUSE_SECS, live_output
 from taskq.cli.terminal.output import print_json_line
 from taskq.client import Client
 from taskq.client.output import WAIT_SECONDS, Again, Follower, Item, Piece, Progress, step_fields
-from taskq.errors import ErrorCode, InvalidRequest, NotFound
+from taskq.errors import NotFound
 from taskq.messages import sealed
 
 
 class TaskWatch:
-    """Follows one task until it ends.
-
-    `show` and `print_events` return True once the task has ended. They return False after `timeout`
-    seconds, or if the node is too old to stream output.
-    """
+    """Follows one task until it ends, or for at most `timeout` seconds."""
 
     def __init__(
         self,
@@ -39,10 +35,10 @@ class TaskWatch:
         self._deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         self._follower = Follower(task_id.bytes, progress=True, decode=self._decode)
 
-    def show(self, *, stderr: bool) -> bool:
+    def show(self, *, stderr: bool) -> None:
         """Shows the task's output and progress, on standard error if `stderr` is set."""
         with closing(live_output(stderr=stderr)) as output:
-            return self._follow(output.show, lambda: output.is_behind)
+            self._follow(output.show, lambda: output.is_behind)
 
     def show_during(self, wait: Callable[[], bytes | None]) -> bytes | None:
         """Shows the output on standard error while `wait` runs, and returns the result of `wait`.
@@ -63,14 +59,14 @@ class TaskWatch:
             self.show(stderr=True)
         return result.result()
 
-    def print_events(self) -> bool:
+    def print_events(self) -> None:
         """Prints a line of JSON for each item in the task's output stream."""
-        return self._follow(_print_events, lambda: False)
+        self._follow(_print_events, lambda: False)
 
     def _decode(self, data: bytes, _content_type: str) -> str:
         return self._keys.text(data, sealed.OUTPUT, self._task_id)
 
-    def _follow(self, show: Callable[[list[Item]], None], is_behind: Callable[[], bool]) -> bool:
+    def _follow(self, show: Callable[[list[Item]], None], is_behind: Callable[[], bool]) -> None:
         """Long-polls the task's stream, and passes each page of items to `show`.
 
         `is_behind` returns whether the display has output that it has not shown yet. In that case
@@ -82,15 +78,10 @@ class TaskWatch:
             full_poll_secs = min(remaining_secs, WAIT_SECONDS)
             poll_secs = min(full_poll_secs, PAUSE_SECS) if is_behind() else full_poll_secs
             request = follower.request(math.ceil(poll_secs * 1000))
-            try:
-                page = self._client.call(request, full_poll_secs + self._request_timeout)
-            except InvalidRequest as error:
-                if error.code != ErrorCode.UNKNOWN_MESSAGE:
-                    raise
-                return False  # The node is too old to stream output.
+            page = self._client.call(request, full_poll_secs + self._request_timeout)
             show(follower.take(page))
             if follower.is_over or time.monotonic() >= self._deadline:
-                return follower.is_over
+                return
 
 
 def _print_events(items: Iterable[Item]) -> None:

@@ -14,7 +14,7 @@ from taskq.cli.members.survey import ask
 from taskq.client import Client
 from taskq.client.views import QueueStatus, WorkerStatus, queue_status, worker_status
 from taskq.commands import ExplainQueues, GetStats, ListQueues, ListWorkers
-from taskq.errors import InvalidRequest, TaskqError
+from taskq.errors import TaskqError
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.results import ClusterStatus, Stats
 
@@ -86,10 +86,7 @@ def _reasons(client: Client, queues: list[QueueStatus], *, stale: bool) -> dict[
     names = [queue.name for queue in nsmallest(EXPLAIN_COUNT_MAX, waiting, key=urgency)]
     if not names:
         return {}
-    try:
-        causes = client.call(ExplainQueues(names, stale=stale)).causes
-    except InvalidRequest:  # The node is too old to support this query.
-        return {}
+    causes = client.call(ExplainQueues(names, stale=stale)).causes
     return {name: cause.code for name, cause in zip(names, causes, strict=True)}
 
 
