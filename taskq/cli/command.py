@@ -22,6 +22,7 @@ from taskq.cli.terminal.output import DEBUG_VARIABLE, ask, debugging, note, prin
 from taskq.client import Client
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.network.credential import KEY_VARIABLE, parse_key_error
+from taskq.client.network.old_nodes import NodeTooOld
 from taskq.client.network.tls import is_tls_error, parse_variable_error
 from taskq.errors import (
     ConnectionFailed,
@@ -191,16 +192,22 @@ def for_each[Item, Result](
     return results, errors, code
 
 
+def _connection_sentence(error: ConnectionFailed) -> str:
+    if isinstance(error, NodeTooOld):
+        return f"The cluster is too old: {error}."
+    hint = f" Is it running? Set its address with --url or {URL_VARIABLE}."
+    if is_tls_error(str(error)):
+        hint = ""  # The TLS handshake began, so a server is running at this address.
+    return f"Cannot reach the cluster: {error}.{hint}"
+
+
 def sentence(error: BaseException) -> str:
     """Formats an exception for the user, with advice on how to fix the common errors."""
     text = str(error) or type(error).__name__
     if isinstance(error, Failure | TaskError) or "\n" in text:
         return text
     if isinstance(error, ConnectionFailed):
-        hint = f" Is it running? Set its address with --url or {URL_VARIABLE}."
-        if is_tls_error(text):
-            hint = ""  # The TLS handshake began, so a server is running at this address.
-        return f"Cannot reach the cluster: {text}.{hint}"
+        return _connection_sentence(error)
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:

@@ -19,6 +19,7 @@ from taskq.client.network.address import PORT_DEFAULT, Address, ClusterUrl, pars
 from taskq.client.network.connection import Connection
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.names import Names, is_number, may_move
+from taskq.client.network.old_nodes import REMEDY, NodeTooOld, check_version
 from taskq.client.network.race import NoneWon, race
 from taskq.client.network.tls import ClientTls, TlsRefused, failure
 from taskq.client.runtime.jitter import jitter
@@ -146,6 +147,7 @@ class Dialer:
         - PermissionDenied if the API key is wrong.
         - RequestRefused if a node refused the handshake.
         - TlsRefused if TLS failed with every node.
+        - NodeTooOld if every address leads to a node that is too old.
         - ConnectionFailed.
         """
         seconds = doubled(CONNECT_SECONDS, number, CONNECT_SECONDS_MAX)
@@ -189,7 +191,11 @@ class Dialer:
         errors as `round`.
         """
         attempts = [partial(self.connect, address, seconds, avoided) for address in addresses]
-        return await self._first_connection(attempts, addresses, "no other node is known")
+        try:
+            return await race(attempts, _discard, self._is_final)
+        except NoneWon as failed:
+            errors = failed.errors
+        raise self._combined(errors, addresses, "no other node is known")
 
     async def connect(
         self, address: Address, seconds: float, avoided: Collection[Address] = ()
@@ -236,7 +242,15 @@ class Dialer:
             return await self._open(address, places[0])
         self._shared_names.add(address)
         attempts = [partial(self._open, address, place) for place in places]
-        return await self._first_connection(attempts, places, "the name has no address")
+        try:
+            return await race(attempts, _discard, self._is_final)
+        except NoneWon as failed:
+            errors = failed.errors
+        # One old node speaks for the name. "localhost" may also have a place where nothing listens.
+        for error in errors:
+            if isinstance(error, NodeTooOld):
+                raise error
+        raise self._combined(errors, places, "the name has no address")
 
     async def _open(
         self, address: Address, place: Address | None, unopened: Connection | None = None
@@ -283,7 +297,7 @@ class Dialer:
         return connection
 
     async def _await_handshake(self, connection: Connection, address: Address) -> None:
-        """Waits for the handshake, and checks that the node is in the right cluster.
+        """Waits for the handshake, and checks the node's version and its cluster.
 
         A stale DNS record may lead to a member's former IP address, where a node of another cluster
         now runs. That node may reject the API key, or report a different cluster id. In both cases
@@ -308,34 +322,30 @@ class Dialer:
             self._handshaking.discard(connection)
             if probe is not None:
                 probe.cancel()
+        check_version(hello.server_version)
         # If the node lists the dialled address as its own, the DNS record was not stale.
         owns_address = dict(hello.members).get(hello.node_id) == str(address)
         if may_be_stale and not owns_address and self._cluster.is_other(hello.cluster_id):
             raise ConnectionFailed("a node of another cluster answered")
         self._cluster.check(address, hello.cluster_id, asyncio.get_running_loop().time())
 
-    async def _first_connection(
-        self,
-        attempts: Sequence[Callable[[], Awaitable[Connection]]],
-        addresses: Sequence[Address],
-        no_address_text: str,
-    ) -> Connection:
-        """Races the attempts, and returns the first connection. Raises the errors of `round`."""
-        try:
-            return await race(attempts, _discard, self._is_final)
-        except NoneWon as failed:
-            errors = failed.errors
+    def _combined(
+        self, errors: Sequence[Exception], addresses: Sequence[Address], no_address_text: str
+    ) -> TaskqError:
+        """Returns the error of `round` for attempts that have all failed."""
         for error in errors:
             if isinstance(error, RequestRefused):
-                raise error
+                return error
         failures = zip(addresses, errors, strict=True)
         text = "; ".join(f"{address}: {error}" for address, error in failures) or no_address_text
-        all_failed_tls = bool(errors) and all(isinstance(error, TlsRefused) for error in errors)
-        if all_failed_tls:
-            raise TlsRefused(text)
+        if any(isinstance(error, NodeTooOld) for error in errors):
+            text += f". {REMEDY}"
+        for lasting_failure in (TlsRefused, NodeTooOld):
+            if errors and all(isinstance(error, lasting_failure) for error in errors):
+                return lasting_failure(text)
         if self._lacks_local_broker(errors):
             text += " (`taskq up` starts a broker there)"
-        raise ConnectionFailed(text)
+        return ConnectionFailed(text)
 
     def _lacks_local_broker(self, errors: Sequence[BaseException]) -> bool:
         """Returns whether the client uses the default address, where nothing has listened yet."""

@@ -33,6 +33,7 @@ from taskq.client.network.dial import Dialer, Reach
 from taskq.client.network.direct import Direct
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.leader_search import LeaderSearch
+from taskq.client.network.old_nodes import NodeTooOld
 from taskq.client.network.overflow import Overflow
 from taskq.client.network.tls import ClientTls, TlsRefused
 from taskq.client.runtime.current_run import current_workflow
@@ -467,6 +468,9 @@ class Link:
                     self._give_up(error)
                     return
                 self._note_refusal(error)
+            except NodeTooOld as error:
+                self._give_up(error)
+                return
             except TlsRefused as error:
                 self._give_up(ConnectionFailed(str(error)))
                 return
