@@ -26,7 +26,7 @@ from taskq.client.leases.held import Held
 from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder, Report
 from taskq.client.leases.link import WorkerLink
 from taskq.client.leases.reports import Reports
-from taskq.client.worker_session import CLAIM_SIZE_DEFAULT, HEARTBEAT_SECONDS, release_to_run
+from taskq.client.worker_session import HEARTBEAT_SECONDS, release_to_run
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
@@ -168,8 +168,6 @@ class Keeper:
                 order.rotate(-1)
             return ClaimPlan(list(order), count)
 
-        # Users may pass their own link. Those written for version 0.1.0 lack `claim_size`.
-        size = getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT)
         return Claims(
             claim=self._claim,
             take=self._take,
@@ -177,7 +175,7 @@ class Keeper:
             hungry=self._holder.hungry,
             changed=self.changed,
             wait_secs=self._wait_secs,
-            size=size,
+            size=self._link.claim_size,
             plan=self._holder.plan or in_order,
         )
 

@@ -41,10 +41,7 @@ Release = Nack | RunAgain | PauseRun | Wait | Restart | Unstarted
 
 
 class WorkerLink(Protocol):
-    """The requests that a `Keeper` sends to the cluster. Each may raise TaskqError.
-
-    This interface must stay compatible, because users can pass their own link to `Worker`.
-    """
+    """The requests that a `Keeper` sends to the cluster. Each may raise TaskqError."""
 
     # Called with the token of a run whose cancellation is requested.
     on_cancel: Callable[[int], None] | None

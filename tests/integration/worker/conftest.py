@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from taskq import TaskState, TaskStatus
+from taskq.client.worker_session import CLAIM_SIZE_DEFAULT
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ConnectionFailed, StaleToken, TaskqError
 from taskq.results import ClaimedTask, HeartbeatReply
@@ -86,6 +87,9 @@ class FakeCluster:
         while len(tasks) < max_tasks and not self.ready.empty():
             tasks.append(self.ready.get_nowait())
         return tasks
+
+    def claim_size(self) -> int:
+        return CLAIM_SIZE_DEFAULT
 
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int

@@ -13,7 +13,10 @@ from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import Unstarted
 from taskq.client.runtime.shield import shielded
-from taskq.client.worker_session import completed
+from taskq.client.worker_session import (
+    CLAIM_SIZE_DEFAULT,
+    completed,
+)
 from taskq.commands import Nack, TaskResult
 from taskq.errors import (
     STOPPING,
@@ -118,6 +121,9 @@ class Rig:
         while len(tasks) < count and not self.ready.empty():
             tasks.append(self.ready.get_nowait())
         return tasks
+
+    def claim_size(self) -> int:
+        return CLAIM_SIZE_DEFAULT
 
     async def heartbeat(self, tokens: list[int], *usage: int) -> HeartbeatReply:
         await self._request("heartbeat", tokens)
