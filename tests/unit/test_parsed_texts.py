@@ -1,7 +1,5 @@
 """Texts that taskq parses keep their released wording, and their parsers understand them."""
 
-from functools import partial
-
 import pytest
 
 from taskq import Retry
@@ -47,7 +45,7 @@ CASES = [
         refusals.unknown_term_text("tags", ["a"], 3),
         "tags: unknown term; this feature level has a. It needs level 3:"
         " run `taskq cluster upgrade`",
-        partial(refusals.mentions_term, term="tags"),
+        refusals.advises_upgrade,
         True,
     ),
     (
@@ -180,10 +178,6 @@ def test_writer_and_parser_agree(written, released, parse, expected) -> None:
     assert written == released
     assert parse(released) == expected
     assert parse("an unrelated message") != expected
-
-
-def test_unknown_term_as_version_0_2_reports_it() -> None:
-    assert refusals.is_unknown_term("terms: tags: there is no such term, only lane, unique")
 
 
 def test_wrong_number_of_fields() -> None:

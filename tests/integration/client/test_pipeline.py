@@ -12,9 +12,7 @@ import pytest
 import taskq
 from taskq import commands as c
 from taskq.client import pipeline as pipelining
-from taskq.client.runtime.loop_thread import LoopThread
 from taskq.errors import ErrorCode, refuse
-from taskq.messages.flow import Enqueue
 from taskq.testing import Broker
 from tests.integration.client.scripted_node import Drop, Silent, ThreadedNode
 from tests.waiting import until
@@ -230,21 +228,6 @@ def test_the_time_out_of_result_includes_the_wait_for_the_submit(node):
                 wait()
         release()
     assert list(node.tasks) == [handle.id.bytes]
-
-
-def test_a_task_that_an_old_cluster_cannot_take_fails_alone(client, node, monkeypatch):
-    monkeypatch.setattr(LoopThread, "call_soon", lambda *_: None)  # all share one batch
-    unknown = refuse(ErrorCode.UNKNOWN_MESSAGE, "message type 0x30 is unknown")
-    node.script = lambda one: unknown if type(one) is Enqueue else None
-
-    def body():
-        for number in range(4):
-            client.submit("q", b"%d" % number, unique="key" if number == 1 else None)
-
-    with pytest.raises(taskq.PipelineFailed, match="taskq cluster upgrade") as caught:
-        in_pipeline(client, body)
-    assert [one.position for one in caught.value.failures] == [1]
-    assert numbers(node) == [0, 2, 3]
 
 
 def test_other_threads_and_clients_submit_as_usual(client, node):

@@ -84,7 +84,7 @@ def test_an_action_and_a_stop_outlast_the_leader(cluster: LiveCluster, lab: Lab)
 
 def test_a_worker_of_the_last_release_finishes_and_gets_no_more(lab: Lab) -> None:
     try:
-        released = environment(RELEASES["0.2.0"].unpack(lab.folder / "released"))
+        released = environment(RELEASES["0.6.0"].unpack(lab.folder / "released"))
     except NoHistory as error:
         pytest.skip(str(error))
     lab.work("gated:app", "--executor=thread", "--name=old", **released)

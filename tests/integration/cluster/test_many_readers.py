@@ -12,8 +12,6 @@ import pytest
 import taskq
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from chaos.live.released import RELEASES
-from chaos.live.upgrade import environment
 from taskq import AsyncClient, TaskCancelled
 from taskq.client.calls.call import Call
 from taskq.client.network.address import Address
@@ -128,19 +126,6 @@ async def test_ten_thousand_outlast_the_leader(cluster: LiveCluster) -> None:
         await asyncio.gather(*all_)
     cluster.start([leader])
     await cluster.whole()
-
-
-@pytest.mark.parametrize("version", RELEASES)
-async def test_on_a_released_node(tmp_path: Path, version: str) -> None:
-    with LiveNode(tmp_path / "node") as node:
-        node.knows_gateway = version != "0.1.0"
-        node.environment = environment(RELEASES[version].unpack(tmp_path / version))
-        node.spawn()
-        await node.serving()
-        async with AsyncClient(node.url) as client:
-            for _ in range(2):  # the second time beside reads that older nodes cannot withdraw
-                async with readers(client, result):
-                    await result(client, await ended(client))
 
 
 async def test_a_full_node_prefers_other_clients_and_the_reader_says_so(

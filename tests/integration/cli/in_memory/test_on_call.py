@@ -12,13 +12,14 @@ import pytest
 import taskq as library
 from taskq.cli.terminal import progress
 from taskq.client import Client
-from taskq.client.calls.refusals import NOT_KNOWN, doubted
+from taskq.client.calls.refusals import doubted
 from taskq.client.core import Core
 from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.commands import PurgeQueue
-from taskq.errors import ConnectionFailed, InvalidRequest, as_exception
+from taskq.errors import ConnectionFailed, ErrorCode, InvalidRequest, Refusal, as_exception
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks
 from taskq.testing import Broker
+from taskq.text.refusal_text import unknown_type_text
 from tests.unit.cli.documented import check
 
 MANY = 2 * ACT_COUNT_MAX + 50
@@ -307,13 +308,14 @@ def test_asyncio(broker: Broker, client: Client) -> None:
     asyncio.run(main())
 
 
-def test_an_older_node_is_told_to_upgrade(client: Client, taskq: Any, monkeypatch: Any) -> None:
+def test_an_older_node_is_told_to_upgrade(client: Client, monkeypatch: Any) -> None:
+    unknown = Refusal(ErrorCode.UNKNOWN_MESSAGE.value, unknown_type_text(0x7F))
+
     async def refuse(_: Core, command: Any, *__: Any) -> None:
-        raise as_exception(doubted(NOT_KNOWN, unknown=False, command=command))
+        raise as_exception(doubted(unknown, unknown=False, command=command))
 
     monkeypatch.setattr(Core, "call", refuse)
     with pytest.raises(InvalidRequest, match="taskq cluster upgrade"):
         client.count()
-    assert "taskq dead redrive" in taskq("redrive", str(uuid.uuid4())).stderr
     refusal = InvalidRequest("INVALID_REQUEST", "unknown term: run `taskq cluster upgrade`")
     assert str(with_upgrade_hint(refusal)).count("taskq cluster upgrade") == 1

@@ -225,23 +225,3 @@ def test_a_viewer_has_no_buttons_and_text_keeps_its_direction(
             assert "\u202e" not in page.get_by_role("main").text_content() + page.title()
             assert HEBREW not in page.evaluate(NOT_ISOLATED), address
         assert page.title() == f"\u2068{HEBREW}\\u2069\\u202egnp.exe\u2069 · taskq"
-
-
-def test_below_feature_level_3_groups_are_still_acted_on(browser: Browser, office: Office) -> None:
-    dead = run(office.client, [{"queue": "old", "max_retries": 0}] * 2, "no type")
-
-    def at_level_2(route: Any) -> None:
-        found = route.fetch().json()
-        route.fulfill(json={**found, "head": {**found["head"], "feature_level": 2}})
-
-    with logged_in(browser, office.url) as page:
-        page.route("**/page/view/*", at_level_2)
-        page.goto(f"{office.url}#/tasks")
-        page.get_by_text("taskq cluster upgrade").wait_for()
-        page.goto(f"{office.url}#/failures?queue=old")
-        page.get_by_role("button", name="Retry: no type").click()
-        page.get_by_text("Two dead tasks without a name in queue old").wait_for()
-        confirm(page, "Retry")
-        page.unroute_all(behavior="ignoreErrors")
-    assert states(dead) == {TaskState.READY}
-    assert office.audited("RedriveDead")

@@ -9,11 +9,9 @@ import pytest
 
 from taskq.client import Client
 from taskq.client.views import Failure, Failures
-from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.results import TaskState
 from taskq.testing import Broker
-from tests.unit.cli.busy_cluster import queue
 from tests.unit.cli.conftest import NOW
 from tests.unit.cli.tasks.made import ID, dead, running
 
@@ -67,12 +65,6 @@ def test_queues_say_why_their_tasks_wait(client: Client, taskq: Any) -> None:
     assert "no worker" in taskq("queues", "list").stdout
     idle, mails = json.loads(taskq("queues", "list", "--json").stdout)["queues"]
     assert (mails["waits"]["code"], idle["waits"]) == ("no_worker", None)
-
-
-def test_queues_are_listed_if_an_older_node_cannot_say_why(fake: Any, taskq: Any) -> None:
-    fake.answers["queues"] = [queue("mails", ready_normal=5)]
-    fake.answers["explain_queues"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE.value, "older")
-    assert "mails" in taskq("queues", "list").stdout
 
 
 def test_equal_errors_are_counted(broker: Broker, client: Client, taskq: Any) -> None:

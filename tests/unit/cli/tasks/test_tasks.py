@@ -15,14 +15,12 @@ from taskq.client.views import (
 )
 from taskq.errors import (
     ConnectionFailed,
-    ErrorCode,
-    InvalidRequest,
     TaskFailed,
 )
 from taskq.results import TaskState
 from taskq.testing import Broker
 from tests.unit.cli.conftest import NOW
-from tests.unit.cli.tasks.made import ID, completed, dead, running, status
+from tests.unit.cli.tasks.made import ID, completed, dead, running
 
 # --- submit ---------------------------------------------------------------------------------------
 
@@ -121,13 +119,6 @@ def test_submit_and_wait_writes_the_result(client: Client, taskq: Any) -> None:
 
 
 # --- one task -------------------------------------------------------------------------------------
-
-
-def test_a_node_that_knows_no_output_is_watched_too(fake: Any, taskq: Any) -> None:
-    unknown = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
-    fake.answers |= {"status": status(), "call": unknown, "result": TaskFailed(str(ID), "no")}
-    assert taskq("status", str(ID), "--watch").exit_code == 0
-    assert [name for name, *_ in fake.calls] == ["status", "call", "result", "status", "call"]
 
 
 def test_status_for_people_shows_markup_as_text(broker: Broker, client: Client, taskq: Any) -> None:

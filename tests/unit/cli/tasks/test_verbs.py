@@ -1,20 +1,14 @@
 """cancel, redrive, delete and purge under each of their names."""
 
 import json
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from taskq.cli import command
 from taskq.client import Client
-from taskq.client.core import Core
-from taskq.commands import GetCluster, PurgeQueue
-from taskq.errors import NotFound
-from taskq.results import Purged, TaskState
+from taskq.results import TaskState
 from taskq.testing import Broker
-from tests.unit.cli.busy_cluster import queue
-from tests.unit.cli.tasks.made import ID, dead, running, status
+from tests.unit.cli.tasks.made import ID, dead, running
 
 
 def test_cancel_says_what_follows(client: Client, taskq: Any) -> None:
@@ -79,33 +73,3 @@ def test_purge_asks_first(client: Client, taskq: Any) -> None:
     assert "Pass --yes to purge" in outcome.stderr
     purged = taskq("queues", "purge", "mails", "--yes").stdout
     assert purged == "Queue mails purged, 3 tasks cancelled.\n"
-
-
-# --- below feature level 3, where the test broker cannot be ---------------------------------------
-
-
-@pytest.fixture
-def older(fake: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """It has no `client.actions`. Somebody answers every question with yes."""
-    fake.questions = []
-    monkeypatch.setattr(command, "ask", lambda text: not fake.questions.append(text))
-    fake.answers["call"] = SimpleNamespace(level=2)
-    return fake
-
-
-def test_dead_tasks_of_an_older_cluster(older: Any, taskq: Any) -> None:
-    older.answers |= {"dead": [status()], "delete_dead": [None]}
-    older.answers["redrive"] = [NotFound("NOT_FOUND", "gone")]
-    outcome = taskq("dead", "redrive", "--all")
-    assert (outcome.exit_code, outcome.stderr) == (1, f"{ID}: gone [NOT_FOUND]\n")
-    assert taskq("dead", "delete", "--all").stdout == "1 task deleted.\n"
-    assert older.questions == ["Delete 1 dead task?"]
-
-
-def test_a_purge_of_an_older_cluster(older: Any, taskq: Any) -> None:
-    older.answers["queues"] = [queue("mails", ready_low=2, scheduled=1)]
-    older.core = Core()
-    replies = {GetCluster: older.answers["call"], PurgeQueue: Purged(3, False)}
-    older.answers["call"] = lambda request, *_: replies[type(request)]
-    assert taskq("queues", "purge", "mails").stdout == "Queue mails purged, 3 tasks cancelled.\n"
-    assert older.questions == ["Cancel all waiting tasks of mails (3 at the moment)?"]
