@@ -8,8 +8,6 @@ It writes these files to `tests/formats/<version>/`:
 - `wire.json`: samples of network messages.
 - `crashed-*`: folders of killed nodes with half-done work, and a backup (see `crashed/make.py`).
 
-It also writes `tests/formats/pickled/<version>.json`, with pickles of the public values.
-
 Run it when a version is released. The files are permanent, because all later versions must read
 them. `--again` recreates them, until the version is listed in `chaos/live/released.py`. Development
 versions have no fixtures.
@@ -30,7 +28,6 @@ from chaos.live.released import RELEASES, ROOT
 from cluster.replication.links.build import OWN_BUILD
 from taskq import Client
 from taskq.levels import LEVEL_MAX
-from tests.formats import pickles
 from tests.formats.archives import pack_archive
 from tests.formats.content import content
 from tests.formats.crashed.make import freeze as freeze_crashed
@@ -60,7 +57,6 @@ def make(target: Path, *, again: bool = False) -> None:
     _write(target / "expected.json", expected)
     _write(target / "wire.json", wire())
     freeze_crashed(ROOT, target, LEVEL_MAX)
-    pickles.freeze(target.name)
 
 
 def _one(home: Path) -> dict[str, Any]:

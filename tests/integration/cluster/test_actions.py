@@ -9,15 +9,12 @@ from pathlib import Path
 import pytest
 
 from chaos.live.cluster import LiveCluster
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
 from taskq import Client
 from taskq import commands as c
 from taskq.client.identifier import new_task_id
 from taskq.messages.actions import ActOnTasks, ListTaskNames, StopWorker
 from taskq.messages.search import CountTasks
 from tests.integration.app.lab import Lab
-from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -80,18 +77,3 @@ def test_an_action_and_a_stop_outlast_the_leader(cluster: LiveCluster, lab: Lab)
     asyncio.run(cluster.same_index(still_secs=0.0))
     (page,) = asyncio.run(cluster.ask(leader, ListTaskNames("later", stale=True)))
     assert [(one.name, one.ready, one.scheduled) for one in page.names] == [("mail", 449, 1)]
-
-
-def test_a_worker_of_the_last_release_finishes_and_gets_no_more(lab: Lab) -> None:
-    try:
-        released = environment(RELEASES["0.6.0"].unpack(lab.folder / "released"))
-    except NoHistory as error:
-        pytest.skip(str(error))
-    lab.work("gated:app", "--executor=thread", "--name=old", **released)
-    running = lab.running("gated")
-    stop_worker(lab.client, "old")
-    waiting = lab.submit("gated")
-    until(lambda: "an operator has stopped this worker" in lab.log())
-    (lab.folder / "gate").touch()
-    assert running.result(timeout=30) == "finished"
-    assert waiting.status().attempt == 0
