@@ -1,15 +1,16 @@
 """Generates random logs that use every feature of a version, and records their effects.
 
-    python -m tests.formats.random_log FILE ENTRIES SEED...
+    python -m tests.formats.random_log ENTRIES SEED... > FILE
 
 Run it with the packages of a release on the path. Each log ends at the highest feature level of
-that release. FILE gets one msgpack array for each seed, with the entries and what `Observed.apply`
-returned for them.
+that release. FILE gets one msgpack byte string for each seed: a packed array of the entries, with
+what `Node.apply` returned for them.
 
 The commands come from `random_commands/`. `tests/unit/machine/test_random_log.py` fails if a
 command, a field, a task option or a setting is missing there.
 """
 
+import gc
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -141,11 +142,12 @@ def _propose_due_work(scene, planner):
         scene.apply(commands.Retain(scene.pick(2, 1_000)))
 
 
-def main(target, entry_count, *seeds):
+def main(entry_count, *seeds):
     assert Path(commands.__file__).parents[1] != Path(__file__).parents[2], "run it on a release"
-    with Path(target).open("wb") as file:
-        for seed in seeds:
-            msgpack.pack(make_log(int(seed), int(entry_count)).entries, file)
+    gc.set_threshold(100_000)  # The recorded effects have no cycles, and take long to scan.
+    for seed in seeds:
+        log = make_log(int(seed), int(entry_count)).entries
+        msgpack.pack(msgpack.packb(log), sys.stdout.buffer)
 
 
 if __name__ == "__main__":

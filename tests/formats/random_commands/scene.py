@@ -9,7 +9,7 @@ from collections import Counter
 
 from taskq.errors import ErrorCode, Refusal
 from taskq.results import BatchReply, Claimed
-from tests.formats.observed import Observed
+from tests.formats.replay import Node
 
 try:
     from taskq.machine.records.entry import encode_entry
@@ -36,11 +36,11 @@ class Scene:
     def __init__(self, seed):
         self.seed = seed
         self.random = random.Random(seed)
-        self.node = Observed()
+        self.node = Node()
         self.level = 1
         self.elapsed_ms = 0
         self.wall_offset_ms = FIRST_WALL_MS
-        # Each entry, with what `Observed.apply` returned for it.
+        # Each entry, with what `Node.apply` returned for it.
         self.entries = []
         # Every command that was applied, and those that were not refused.
         self.sent = []
