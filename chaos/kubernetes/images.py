@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from chaos.kubernetes import lab
-from chaos.live.released import RELEASES
+from chaos.live.upgrade import PREVIOUS
 
 BUILD_SECS = 1800.0
 ENGINE_SCRIPT = lab.ROOT / "chaos/docker-engine.sh"
@@ -30,22 +30,22 @@ def build() -> str:
     return name
 
 
-def build_release(version: str) -> str:
-    """Builds a released version as pure Python, and returns the image's name. Raises Failed."""
-    name = f"taskq:{version}"
+def build_previous() -> str:
+    """Builds the previous release as pure Python, and returns the image's name. Raises Failed."""
+    name = f"taskq:{PREVIOUS.version}"
     with tempfile.TemporaryDirectory(prefix="taskq-previous-") as folder:
         tree = Path(folder)
-        unpack(version, tree)
+        unpack_previous(tree)
         (python_version,) = BASE_PYTHON.findall((tree / "Dockerfile").read_text("utf-8"))
         lab.call(ENGINE_SCRIPT, "python", python_version, timeout_secs=BUILD_SECS)
         _build(tree, name, "--build-arg", "TASKQ_BUILD=pure")
     return name
 
 
-def unpack(version: str, folder: Path, *paths: str) -> None:
-    """Writes a released version's tree, or parts of it, into `folder`. Raises Failed."""
+def unpack_previous(folder: Path, *paths: str) -> None:
+    """Writes the previous release's tree, or parts of it, into `folder`. Raises Failed."""
     with tempfile.NamedTemporaryFile(suffix=".tar") as archive:
-        lab.call("git", "archive", "--output", archive.name, RELEASES[version].commit, *paths)
+        lab.call("git", "archive", "--output", archive.name, PREVIOUS.commit, *paths)
         lab.call("tar", "--extract", "--file", archive.name, "--directory", folder)
 
 

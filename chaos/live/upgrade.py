@@ -2,10 +2,12 @@
 
     old old old -> new old old -> ... -> new new new -> ... -> old old old -> ... -> level raised
 
-One version is this source tree. The other is a folder with a released or a future version. If the
-cluster starts at feature level 2 or above, the workload also uses that level's features. The
-loads of `order_load` and `option_load` begin once the level is raised. At the end, the history is
-checked, and the states on all disks must be equal.
+One version is this source tree. The other is a folder with the previous release, or with a future
+version. A worker and a client of the earlier version run throughout, and must finish a workflow
+after each restart. At the end, the history is checked, and the states on all disks must be equal.
+
+The cluster may begin below the floor. The first new leader then raises it, and the loads of
+`order_load` and `option_load` begin after the first round.
 """
 
 import asyncio
@@ -27,11 +29,11 @@ from chaos.history import History
 from chaos.live.alike import differences, stored_rows
 from chaos.live.backlog_load import BacklogLoad
 from chaos.live.cluster import LiveCluster
+from chaos.live.earlier_load import EarlierLoad
 from chaos.live.ending import finish
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.gaps import longest_gap
 from chaos.live.load import Load
-from chaos.live.node import LiveNode
 from chaos.live.order_load import OrderLoad
 from chaos.live.probe import Probe
 from chaos.live.readout import read_out
@@ -42,11 +44,16 @@ from chaos.live.verdict import judged
 from chaos.page import reached
 from chaos.stamp import stamp
 from taskq import AsyncClient, NotFound, RequestRefused
-from taskq.client.identifier import new_task_id
 from taskq.commands import GetCluster, ResumeQueue, UpgradeCluster
-from taskq.messages.actions import ActOnTasks
+from taskq.levels import LEVEL_FLOOR
 from taskq.results import ClusterStatus, MemberView
 
+# The only release from which there is a rolling upgrade.
+PREVIOUS = list(RELEASES.values())[-1]
+# The releases that can found a cluster below the floor, by level. Workflows need level 3.
+FOUNDERS = {
+    release.level: release for release in RELEASES.values() if 3 <= release.level < LEVEL_FLOOR
+}
 SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
 PACE_SECS = 0.03
 NOWHERE = "a-queue-that-does-not-exist"
@@ -63,32 +70,37 @@ with Client(sys.argv[1]) as client:
     except RequestRefused as error:
         print(error.code, error.message)
 """
-# What a client of the earlier version does at the end, when the level is raised.
-OLD_CLIENT = """
-import sys
-from taskq import Client, commands
+# Waits until a new cluster has the highest level of its version.
+AWAIT_FOUNDING = """
+import sys, time
+from taskq import Client, commands, levels
 with Client(sys.argv[1]) as client:
-    handle = client.submit("old-client", b"work")
-    (task,) = client.call(commands.ClaimTask(b"w" * 16, 1, 1, ["old-client"])).tasks
-    client.call(commands.TaskResult(task.task_id, task.token, True, b"result"))
-    client.stats(), client.workers(), client.call(commands.GetCluster())
-    print(handle.result(timeout=30).decode(), handle.status().state.name)
+    while client.call(commands.GetCluster()).level < levels.LEVEL_MAX:
+        time.sleep(0.05)
+print("founded")
 """
 
 
 @dataclass
 class Run:
-    """`earlier`, `later`: the folders of the versions, None for this tree; `new_call`: a line of
-    Python that needs the later level; `rounds`: how often it is rolled forth and back;
-    `has_backlog`: whether `backlog_load.py` runs, too.
-    `seen`: when, the members' versions, the level, and what all could; `rolls`: when each
-    began, and when the cluster was whole again; `acks`: the probe's; `features`: what occurred in
-    `feature_load.py` and `order_load.py`."""
+    """The plan of an upgrade, and what was observed.
+
+    - `earlier`, `later`: the folders of the two versions, or None for this tree.
+    - `founder`: the folder of an older release, whose level the cluster has at the start.
+    - `new_call`: a line of Python that needs the later level, if there is one.
+    - `rounds`: how often the nodes are rolled forward and back, before they stay upgraded.
+    - `has_backlog`: whether `backlog_load.py` runs too.
+    - `seen`: for each stage, the members' versions, the level, and the highest possible level.
+    - `rolls`: when each restart began, and when the cluster was whole again.
+    - `acks`: the times of the probe's acknowledgements.
+    - `features`: what has occurred in the loads.
+    """
 
     home: Path
     earlier: Path | None = None
     later: Path | None = None
-    new_call: str = 'client.limits.put("upgrade", concurrency=1)'
+    founder: Path | None = None
+    new_call: str = ""
     rounds: int = 1
     has_backlog: bool = False
     seed: int = 6
@@ -100,7 +112,6 @@ class Run:
     acks: list[float] = field(default_factory=list)
     features: Counter[str] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
-    too_new: list[str] = field(default_factory=list)
     raised: Any = None
     old_code: int | None = None
     old_said: str = ""
@@ -112,10 +123,11 @@ async def run_upgrade(run: Run) -> None:
     with (
         LiveCluster(run.home, settings=SETTINGS) as cluster,
         closing(OrderLoad(cluster.url, run.home)) as orders,
+        closing(EarlierLoad(cluster.url, run.home, environment(run.earlier))) as earlier_load,
     ):
-        for node in cluster.nodes.values():
-            _install(node, run.earlier)
-        cluster.start()
+        if run.founder is not None:
+            await _found(cluster, run.founder)
+        _start(cluster, run.earlier)
         await cluster.whole()
         recorder = Recorder(run.history)
         load = Load(cluster.urls, recorder, run.seed, PACE_SECS)
@@ -125,31 +137,31 @@ async def run_upgrade(run: Run) -> None:
             await backlog.start()
         load.start()
         probe.start()
-        features = await _start_features(cluster, run.seed)
-        await _Rolling(run, cluster).carry_out(orders)
-        if features is not None:
-            run.violations += await features.finish()
-            run.features.update(features.seen)
-        if backlog is not None:
-            run.violations += await backlog.finish()
-            run.features.update(backlog.seen)
+        earlier_load.start()
+        features = FeatureLoad(cluster.url, run.seed)
+        await features.start()
+        await _Rolling(run, cluster, orders, earlier_load).carry_out()
+        run.violations += await earlier_load.finish()
+        run.features.update(earlier_load.seen)
+        run.violations += await features.finish()
+        run.features.update(features.seen)
         load.check()
         await load.stop()
         await probe.stop()
         run.violations += await orders.finish()
         run.features.update(orders.seen)
+        if backlog is not None:
+            run.violations += await backlog.finish()
+            run.features.update(backlog.seen)
         run.acks = probe.acks
         if probe.failed():
             run.violations.append(f"planned: {len(probe.failed())} probes failed")
         async with AsyncClient(cluster.url) as client:
             ids = {call.args["id"] for call in run.history.of("submit")}
             run.history.final = await read_out(client, ids)
-        for other_load in (features, backlog, orders):
+        for other_load in (features, backlog, orders, earlier_load):
             if other_load is not None:
                 other_load.leave_out(run.history.final)
-        said = await asyncio.to_thread(_client, OLD_CLIENT, run.earlier, cluster.url)
-        if said != "result COMPLETED":
-            run.violations.append(f"compatible: a client of the earlier version said {said}")
         run.violations += await differences(cluster)
         if not run.violations:
             run.features.update(stored_rows(cluster))
@@ -163,68 +175,78 @@ def _unreached(run: Run) -> list[str]:
     return [f"backlog: no {name}" for name in required if not run.features[name]]
 
 
-async def _start_features(cluster: LiveCluster, seed: int) -> FeatureLoad | None:
-    """Starts the load on the features of level 2, if the cluster can run them."""
-    async with AsyncClient(cluster.url) as client:
-        # A new cluster may not have raised its level yet.
-        if (await client.call(UpgradeCluster())).level < 2:
-            return None
-    features = FeatureLoad(cluster.url, seed)
-    await features.start()
-    return features
+def _start(cluster: LiveCluster, version: Path | None) -> None:
+    for node in cluster.nodes.values():
+        node.environment = environment(version)
+    cluster.start()
+
+
+async def _found(cluster: LiveCluster, founder: Path) -> None:
+    """Lets an older release found the cluster at its own level, and stops its nodes."""
+    _start(cluster, founder)
+    said = await asyncio.to_thread(_client, AWAIT_FOUNDING, founder, cluster.url)
+    assert said == "founded", said
+    cluster.kill(*cluster.nodes)
 
 
 class _Rolling:
     """What an operator does."""
 
-    def __init__(self, run: Run, cluster: LiveCluster) -> None:
-        self._run, self._cluster = run, cluster
+    def __init__(
+        self, run: Run, cluster: LiveCluster, orders: OrderLoad, earlier_load: EarlierLoad
+    ) -> None:
+        self._run = run
+        self._cluster = cluster
+        self._orders = orders
+        self._earlier_load = earlier_load
 
-    async def carry_out(self, orders: OrderLoad) -> None:
-        run, names = self._run, list(self._cluster.nodes)
-        later = run.later
+    async def carry_out(self) -> None:
+        run = self._run
+        first, *others = self._cluster.nodes
+        await self._earlier_load.progress()
         await self._look("old")
-        for number in range(run.rounds):
-            for name in names:
-                await self._roll(name, later)
-                if not number and name == names[0]:
-                    await self._look("one new")
-                    await self._try_to_raise()
-                    await self._send_long_lists()
-            if not number:
-                await self._look("all new")
-            for name in names:
-                await self._roll(name, run.earlier)
-        await self._look("all old again")
-        for name in names:
-            await self._roll(name, later)
-        await self._look("all new again")
-        level_before = (await self._ask(GetCluster())).level
+        if run.founder is None:
+            self._orders.start()
+        await self._roll(first, run.later)
+        await self._look("one new")
+        await self._try_to_raise()
+        for name in others:
+            await self._roll(name, run.later)
+        if run.founder is not None:
+            self._orders.start()
+        await self._look("all new")
+        for _ in range(run.rounds):
+            await self._roll_all(run.earlier)
+            await self._look("all old again")
+            await self._roll_all(run.later)
+            await self._look("all new again")
         run.raised = await self._ask(UpgradeCluster())
-        orders.start()
         await self._look("raised")
-        if run.raised.level > level_before:
-            await self._start_old(names[1])
-        else:  # both versions have the same highest level, so the way back stays open
-            await self._roll(names[1], run.earlier)
-        await self._roll(names[1], later)
-        if run.has_backlog:  # each node must open its pages and volumes again
-            for name in names:
-                await self._roll(name, later)
-        await self._look("after")
+        if run.raised.level > run.raised.before:
+            await self._start_old(others[0])
+            await self._roll(others[0], run.later)
+            if run.has_backlog:  # Each node must open what it has stored at the new level.
+                await self._roll_all(run.later)
+            await self._look("after")
+
+    async def _roll_all(self, version: Path | None) -> None:
+        for name in self._cluster.nodes:
+            await self._roll(name, version)
 
     async def _roll(self, name: str, version: Path | None) -> None:
         """Stops the node, and starts it with this version."""
-        node, started = self._cluster.nodes[name], time.monotonic()
+        node = self._cluster.nodes[name]
+        started = time.monotonic()
         if node.running:
             await asyncio.to_thread(node.terminate)
             assert node.returncode == 0, node.log_tail()
         if volumes_in(node.folder):
             self._run.features["restarts with volumes"] += 1
-        _install(node, version)
+        node.environment = environment(version)
         node.spawn()
         await self._cluster.whole()
         self._run.rolls.append((started, time.monotonic()))
+        await self._earlier_load.progress()
 
     async def _ask(self, question: Any) -> Any:
         async with AsyncClient(self._cluster.url) as client:
@@ -241,7 +263,7 @@ class _Rolling:
             run.resumed.append((when, "done"))
         except NotFound:
             run.resumed.append((when, "not found"))
-        if when in MARKED_AT:
+        if run.new_call and when in MARKED_AT:
             run.marked.append((when, await asyncio.to_thread(self._mark)))
 
     def _mark(self) -> str:
@@ -250,38 +272,22 @@ class _Rolling:
     async def _try_to_raise(self) -> None:
         status: ClusterStatus = await self._ask(GetCluster())
         try:
-            await self._ask(UpgradeCluster(status.level + 1))
+            await self._ask(UpgradeCluster(max(status.level, LEVEL_FLOOR) + 1))
         except RequestRefused as error:
             self._run.refusals.append(error.message)
-
-    async def _send_long_lists(self) -> None:
-        """A command that nodes before 0.3.0 do not know, to each node: the new one forwards it."""
-        command = ActOnTasks("cancel", [new_task_id() for _ in range(100)])
-        for url in self._cluster.urls:
-            async with AsyncClient(url) as client:
-                try:
-                    await client.call(command)
-                except RequestRefused as error:
-                    self._run.too_new.append(error.code)
 
     async def _start_old(self, name: str) -> None:
         """The old version where the state is of the new level: it must end by itself."""
         node = self._cluster.nodes[name]
         await asyncio.to_thread(node.terminate)
         lines = len(node.log_lines())
-        _install(node, self._run.earlier)
+        node.environment = environment(self._run.earlier)
         node.spawn()
         await asyncio.to_thread(node.wait, START_SECS)
         self._run.old_code = node.returncode
         self._run.old_said = json.dumps(node.log_lines()[lines:])
         if node.returncode != 1:
             self._run.violations.append(f"refuses: the old version ended with {node.returncode}")
-
-
-def _install(node: LiveNode, version: Path | None) -> None:
-    """The node runs this version from its next start on."""
-    node.environment = environment(version)
-    node.knows_gateway = version is None or (version / "cluster" / "gateway").is_dir()
 
 
 def _client(script: str, version: Path | None, url: str) -> str:
@@ -322,27 +328,26 @@ def summary(run: Run) -> dict[str, Any]:
 
 @click.command()
 @click.option(
-    "--from",
-    "version",
-    type=click.Choice(list(RELEASES)),
-    default=list(RELEASES)[-1],
-    show_default=True,
-    help="The released version.",
+    "--level",
+    type=click.Choice(list(FOUNDERS)),
+    help="Begin at this level below the floor, instead of the previous release's highest.",
 )
 @click.option("--rounds", default=3, show_default=True, help="How often it is rolled to and fro.")
 @click.option("--keep/--no-keep", default=True, help="Append to chaos/results/upgrade.jsonl.")
-def main(version: str, rounds: int, keep: bool) -> None:
-    """Roll nodes of a released version to this one and back. Exit code 1: a broken promise."""
+def main(level: int | None, rounds: int, keep: bool) -> None:
+    """Roll the previous release to this version and back. Exit code 1: a broken promise."""
     home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
     try:
-        earlier = RELEASES[version].unpack(home / "released")
+        earlier = PREVIOUS.unpack(home / "previous")
+        founder = FOUNDERS[level].unpack(home / "founder") if level else None
     except NoHistory as error:
         home.rmdir()
         raise click.ClickException(str(error)) from error
-    run = Run(home, earlier, rounds=rounds, has_backlog=True)
+    run = Run(home, earlier, founder=founder, rounds=rounds, has_backlog=True)
     gc.disable()  # a full collection of the history would stop the probe for 0.1 s
     asyncio.run(run_upgrade(run))
-    finish("upgrade", {"from": version, **summary(run)}, run.violations, run.home, keep=keep)
+    start = f"{PREVIOUS.version} at level {level}" if level else PREVIOUS.version
+    finish("upgrade", {"from": start, **summary(run)}, run.violations, run.home, keep=keep)
 
 
 if __name__ == "__main__":

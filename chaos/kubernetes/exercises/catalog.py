@@ -240,7 +240,6 @@ def _restore(scene: Scene) -> None:
 
 def _upgrade(scene: Scene) -> None:
     before = scene.watch.pods
-    scene.installation.issue_certificate()
     scene.installation.apply()
     scene.whole(replaced=before.values())
     scene.clients.run("taskq", "cluster", "upgrade", "--yes")
@@ -249,8 +248,7 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from 0.2.0 (kustomize), 0.3.0 (Argo), 0.4.0 (Flux) or 0.6.0 (Helm); then the feature level is"
-    " raised",
+    "from the previous release; then the feature level is raised",
     _upgrade,
     ("feature level is being raised",),
     forms=("kustomize", "helm", "post-renderer", "argo-pruning"),

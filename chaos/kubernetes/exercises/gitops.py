@@ -33,7 +33,6 @@ class PostRendered(Helm):
     """Helm with kustomize as its post-renderer, which Flux always has."""
 
     form = "post-renderer"
-    previous = "0.4.0"
 
     def _upgrade(self, more: dict[str, Any], *options: str, chart: Path = CHART) -> None:
         folder = self.home / "plugins/kustomize"
@@ -79,7 +78,6 @@ class Pruned(Synced):
     """The same, and it deletes what is no longer rendered."""
 
     form = "argo-pruning"
-    previous = "0.3.0"
     prunes = True
 
 

@@ -27,15 +27,13 @@ class Helm(Installation):
     """Installed by `helm upgrade --install`."""
 
     form = "helm"
-    previous = "0.6.0"
     _config: dict[str, Any] | None = None
 
     def apply(self) -> None:
         self._upgrade({}, "--wait")
 
     def install_previous(self, image: str) -> None:
-        self.issue_certificate()
-        images.unpack(self.previous, self.home, "deploy/k8s/chart")
+        images.unpack_previous(self.home, "deploy/k8s/chart")
         self._upgrade({"image": _image(image)}, "--wait", chart=self.home / "deploy/k8s/chart")
 
     def apply_wrong_setting(self) -> None:

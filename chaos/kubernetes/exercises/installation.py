@@ -30,8 +30,6 @@ class Installation(ABC):
     """`home`: the operator's folder, with certificates and keys. Methods raise Failed."""
 
     form: ClassVar[str]
-    # The version that the exercise `upgrade` starts from.
-    previous: ClassVar[str]
 
     def __init__(self, namespace: str, home: Path, image: str) -> None:
         self.namespace = namespace
@@ -71,17 +69,6 @@ class Installation(ABC):
         self.kubectl("apply", "-f", "-", stdin=secret)
         return base64.b64decode(yaml.safe_load(secret)["data"]["tls.crt"]).decode()
 
-    def create_node_certificates(self) -> list[str]:
-        """Creates a certificate for each node, as version 0.2.0 needs. Returns the nodes' names."""
-        hosts = f"{NAME},{NAME}.{self.namespace}.svc,localhost"
-        names = [f"{NAME}-{ordinal}" for ordinal in range(self.replicas)]
-        nodes = [
-            f"--node={one}={one}.{NAME}-peers,{one}.{NAME}-peers.{self.namespace}.svc,{hosts}"
-            for one in names
-        ]
-        taskq("certs", "init", self.certificates, *nodes)
-        return names
-
     def remove(self, *, wait: bool = True) -> None:
         """Deletes the namespace with all volumes."""
         lab.kubectl("delete", "namespace", self.namespace, "--ignore-not-found", f"--wait={wait}")
@@ -92,7 +79,7 @@ class Installation(ABC):
 
     @abstractmethod
     def install_previous(self, image: str) -> None:
-        """Installs the previous version, which is in this image."""
+        """Installs the previous release, which is in this image."""
 
     @abstractmethod
     def apply_wrong_setting(self) -> None:

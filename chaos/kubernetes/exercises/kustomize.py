@@ -46,17 +46,12 @@ class Kustomize(Installation):
     """Installed by `kubectl apply -k`."""
 
     form = "kustomize"
-    previous = "0.2.0"
 
     def apply(self) -> None:
         self._apply(MANIFESTS, self.image)
 
     def install_previous(self, image: str) -> None:
-        names = self.create_node_certificates()
-        files = ["ca.pem", *(f"{one}.{end}" for one in names for end in ("pem", "key"))]
-        sources = [f"--from-file={self.certificates / file}" for file in files]
-        self.kubectl("create", "secret", "generic", f"{NAME}-tls", "--save-config", *sources)
-        images.unpack(self.previous, self.home, "deploy/k8s")
+        images.unpack_previous(self.home, "deploy/k8s")
         self._apply(self.home / "deploy/k8s", image)
 
     def apply_wrong_setting(self) -> None:
@@ -111,9 +106,8 @@ class Kustomize(Installation):
         settings["auth"]["api_keys"] = [{"name": "admin", "role": "admin", "hash": key}]
         settings["broker"].update(broker or {})
         path.write_text(yaml.safe_dump(settings))
-        if manifests == MANIFESTS:
-            with path.with_name("kustomization.yaml").open("a") as file:
-                file.write("transformers: [shared-certificate.yaml]\n")
+        with path.with_name("kustomization.yaml").open("a") as file:
+            file.write("transformers: [shared-certificate.yaml]\n")
         repository, tag = image.rsplit(":", 1)
         overlay = {
             "namespace": self.namespace,

@@ -82,11 +82,11 @@ class _Series:
         self._say(f"Installing in the namespace {installation.namespace} ...")
         lab.recycle_volumes()
         installation.create_namespace()
+        installation.issue_certificate()
         if previous:
-            images.load(image := images.build_release(installation.previous))
+            images.load(image := images.build_previous())
             installation.install_previous(image)
         else:
-            installation.issue_certificate()
             installation.apply()
         namespace = f"{installation.namespace}-clients"
         pod = clients(namespace, installation.image, self._home, installation.environment)

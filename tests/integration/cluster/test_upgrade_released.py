@@ -1,81 +1,62 @@
-"""Real nodes of each released version are rolled to this one under load, back, and forth again."""
+"""Real nodes of the previous release are rolled to this version under load."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
-from chaos.live.node import LiveNode
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import Run, environment, run_upgrade
+from chaos.live.released import NoHistory, Release
+from chaos.live.upgrade import FOUNDERS, PREVIOUS, Run, run_upgrade
 from cluster.replication.links.build import OWN_BUILD
-from taskq import AsyncClient, RequestRefused
-from taskq.commands import ExplainQueues, ExplainTasks
-from taskq.levels import LEVEL_MAX
-from taskq.messages.maps import GetKeys
+from taskq.levels import LEVEL_FLOOR, LEVEL_MAX
 from taskq.results import Upgraded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
-NEWEST = list(RELEASES)[-1]
+ALL_OLD = dict.fromkeys(("n1", "n2", "n3"), PREVIOUS.version)
+ALL_NEW = dict.fromkeys(ALL_OLD, OWN_BUILD.version)
 
 
-def rolled(old: str, home: Path) -> Run:
-    release, new = RELEASES[old], OWN_BUILD.version
+def unpack(release: Release, home: Path) -> Path:
     try:
-        run = Run(home, earlier=release.unpack(home / "released"), has_backlog=old == NEWEST)
+        return release.unpack(home / release.version)
     except NoHistory as error:
         pytest.skip(str(error))
+
+
+def carry_out(run: Run) -> None:
+    """Runs the upgrade, and checks that nothing was lost and that every load has done its work."""
     asyncio.run(run_upgrade(run))
-
     assert run.violations == []
-    assert sum(call.ok for call in run.history.of("complete")) > 200
-    assert {"large orders", "orders rolled back", "orders cancelled"} <= set(run.features)
-    level = release.level
-    assert ("one new", {"n1": new, "n2": old, "n3": old}, level, level) in run.seen
-    assert ("all new", {"n1": new, "n2": new, "n3": new}, level, LEVEL_MAX) in run.seen
-    assert ("all old again", {"n1": old, "n2": old, "n3": old}, level, level) in run.seen
-    assert run.too_new == (["UNKNOWN_MESSAGE"] * 3 if level < 3 else [])
-    (why,) = run.refusals
-    assert run.raised == Upgraded(level, LEVEL_MAX)
-    if level < LEVEL_MAX:
-        assert f"stays at {level}: n2 is taskq {old}" in why
-        verb = "runs" if level < 3 else "supports"
-        names_level = f"start a version that {verb} level {LEVEL_MAX}" in run.old_said
-        # A node checks its log first, which has the new format if it holds a large entry.
-        names_format = "format 3, and this version reads formats up to 2" in run.old_said
-        assert names_level or names_format, run.old_said
-    return run
+    assert any(call.ok for call in run.history.of("complete"))
+    assert run.features["workflows of the earlier version"] > len(run.rolls)
+    assert {"large orders", "orders rolled back", "orders cancelled"} <= set(+run.features)
+    assert {"joining joined", "debounced joined", "limited", "tick"} <= set(+run.features)
 
 
-def test_from_0_1_nothing_is_lost_and_limits_come_with_the_level(tmp_path: Path) -> None:
-    answers = [answer.split()[0] for _, answer in rolled("0.1.0", tmp_path).marked]
-    assert answers == ["UNKNOWN_MESSAGE", "UNKNOWN_MESSAGE", "done"]
+def test_a_cluster_rolls_forward_back_and_forward(tmp_path: Path) -> None:
+    run = Run(tmp_path, earlier=unpack(PREVIOUS, tmp_path), has_backlog=True)
+    carry_out(run)
+
+    level = PREVIOUS.level
+    assert run.seen[:6] == [
+        ("old", ALL_OLD, level, level),
+        ("one new", ALL_OLD | {"n1": OWN_BUILD.version}, level, level),
+        ("all new", ALL_NEW, level, LEVEL_MAX),
+        ("all old again", ALL_OLD, level, level),
+        ("all new again", ALL_NEW, level, LEVEL_MAX),
+        ("raised", ALL_NEW, LEVEL_MAX, LEVEL_MAX),
+    ]
+    (refusal,) = run.refusals
+    assert f"n2 is taskq {PREVIOUS.version}" in refusal
+    assert run.features["rows"] > 0
 
 
-@pytest.mark.parametrize("old", list(RELEASES)[1:])
-def test_nothing_is_lost_while_the_features_of_level_2_are_in_use(old: str, tmp_path: Path) -> None:
-    run = rolled(old, tmp_path)
-    assert [answer for _, answer in run.marked] == ["done"] * 3
-    wanted = {"joining joined", "debounced joined", "successor", "replaced", "limited", "alone"}
-    assert wanted <= set(+run.features)
-    assert run.features["tick"] > 20
-    if old == NEWEST:
-        assert run.features["rows"] > 0
+def test_a_cluster_at_level_3_rolls_forward_and_reaches_the_floor_by_itself(tmp_path: Path) -> None:
+    founder = unpack(FOUNDERS[3], tmp_path)
+    run = Run(tmp_path, earlier=unpack(PREVIOUS, tmp_path), founder=founder, rounds=0)
+    carry_out(run)
 
-
-async def test_0_1_refuses_long_questions_that_it_does_not_know(tmp_path: Path) -> None:
-    names = [f"name-{number}" for number in range(100)]
-    with LiveNode(tmp_path / "node") as node:
-        try:
-            node.environment = environment(RELEASES["0.1.0"].unpack(tmp_path / "released"))
-        except NoHistory as error:
-            pytest.skip(str(error))
-        node.knows_gateway = False
-        node.spawn()
-        await node.serving()
-        async with AsyncClient(node.url, timeout=5) as client:
-            for one in (ExplainTasks([bytes(16)] * 100), ExplainQueues(names), GetKeys("m", names)):
-                with pytest.raises(RequestRefused, match=f"does not support {type(one).__name__}"):
-                    await client.call(one)
-            await client.submit("q")
+    assert ("old", ALL_OLD, 3, PREVIOUS.level) in run.seen
+    assert ("all new", ALL_NEW, LEVEL_FLOOR, LEVEL_MAX) in run.seen
+    assert run.raised == Upgraded(LEVEL_FLOOR, LEVEL_MAX)
