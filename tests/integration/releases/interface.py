@@ -3,10 +3,12 @@
 The document maps each name to its facts. A later version may have more names, and more facts.
 """
 
+import annotationlib
 import enum
 import importlib
 import inspect
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -18,7 +20,7 @@ import taskq
 from taskq.cli.main import cli
 
 MODULES = (
-    *("taskq", "taskq.app", "taskq.client", "taskq.worker", "taskq.testing", "taskq.outbox"),
+    *("taskq", "taskq.testing", "taskq.outbox"),
     *("taskq.contrib.django", "taskq.contrib.sqlalchemy", "taskq.contrib.pydantic_ai"),
 )
 PROTOCOLS = "call enter exit aenter aexit iter aiter next anext await getitem contains len"
@@ -26,11 +28,8 @@ SPECIAL = {f"__{name}__" for name in PROTOCOLS.split()}
 
 
 def of_function(name, function):
-    parameters = [
-        parameter
-        for parameter in inspect.signature(function).parameters.values()
-        if parameter.name != "self"
-    ]
+    signature = inspect.signature(function, annotation_format=annotationlib.Format.STRING)
+    parameters = [parameter for name, parameter in signature.parameters.items() if name != "self"]
     facts = []
     required = []
     for place, parameter in enumerate(parameters):
@@ -57,10 +56,11 @@ def of_function(name, function):
 
 def _keywords(function, parameter):
     """The keys of `**options: Unpack[Options]`."""
-    if not str(parameter.annotation).startswith("Unpack["):
+    unpacked = re.search(r"Unpack\[(?:\w+\.)*(\w+)\]", str(parameter.annotation))
+    if unpacked is None:
         return ["**"]
     # The function's own module may import the class only for type checkers.
-    name = parameter.annotation.removeprefix("Unpack[").removesuffix("]")
+    name = unpacked[1]
     ours = [vars(module) for key, module in sys.modules.items() if key.startswith("taskq.")]
     return next(
         namespace[name]
@@ -122,15 +122,13 @@ def of_command(name, command):
             yield from of_command(f"{name} {word}", command.get_command(context, word))
 
 
-def interface(root):
+def interface():
     for name in MODULES:
-        path = root.joinpath(*name.split("."))
-        if path.is_dir() or path.with_suffix(".py").exists():
-            module = importlib.import_module(name)
-            for public in module.__all__:
-                value = getattr(module, public)
-                describe = of_class if inspect.isclass(value) else of_value
-                yield from describe(f"{name}.{public}", value)
+        module = importlib.import_module(name)
+        for public in module.__all__:
+            value = getattr(module, public)
+            describe = of_class if inspect.isclass(value) else of_value
+            yield from describe(f"{name}.{public}", value)
     yield from of_command("$ taskq", cli)
 
 
@@ -138,4 +136,4 @@ if __name__ == "__main__":
     assert Path(taskq.__file__).parents[1] == Path(sys.argv[1]), taskq.__file__
     settings.configure()
     django.setup()
-    json.dump(dict(interface(Path(sys.argv[1]))), sys.stdout)
+    json.dump(dict(interface()), sys.stdout)

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from chaos.live.released import PACKAGES, Release, provide_plyvel
+from chaos.live.released import PACKAGES, Release
 
 # Every interpreter of the environment imports this at its start. Pages run without PYTHONPATH.
 WITNESS = """
@@ -105,9 +105,6 @@ class Replay:
         command += ["-pno:schemathesis", f"--junitxml={report}", f"--basetemp={self._home / 't'}"]
         ours = ("PYTEST", "PYTHON", "TASKQ")
         variables = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
-        # 0.1.0 has no gateway, so its tests give their nodes no free ports for one.
-        if (self._code / "cluster/gateway").is_dir():
-            variables |= {"TASKQ_API__ENABLE_REST": "false", "TASKQ_API__ENABLE_GRPC": "false"}
         with subprocess.Popen([*command, *options, *tests], cwd=self.tree, env=variables) as inner:
             try:
                 # 5: all are deselected.
@@ -137,7 +134,6 @@ class Replay:
         venv.create(folder, symlinks=True)
         python = folder / "bin/python"
         (site,) = folder.glob("lib/*/site-packages")
-        provide_plyvel(site)
         (site / "witness.py").write_text(WITNESS.format(packages=PACKAGES, log=str(self._imports)))
         libraries = sysconfig.get_path("purelib")
         (site / "code.pth").write_text(f"{self._code}\n{libraries}\nimport witness\n")

@@ -1,7 +1,6 @@
-"""The public names, signatures, commands, flags, settings, metrics and loggers of releases stay."""
+"""The names, commands, settings, metrics and loggers that the previous release documents stay."""
 
 import json
-import pickle  # noqa: TID251
 import re
 import subprocess
 import sys
@@ -10,24 +9,57 @@ from pathlib import Path
 
 import pytest
 
-import taskq
-from chaos.live.released import RELEASES, ROOT, NoHistory
-from chaos.live.upgrade import environment
+from chaos.live.released import ROOT, NoHistory
+from chaos.live.upgrade import PREVIOUS, environment
 
 pytestmark = pytest.mark.slow
 
 Interface = dict[str, dict[str, list[str]]]
-# Patterns of differences that stop no program, each with the reason.
-HARMLESS = {
-    r"taskq(\.app)?\.Task\(\) .*": "Only `App.task` makes a task.",
-    r"setting webhooks.concurrency no longer: defaults to `16`": "The limit is higher.",
-    r"setting broker.(payload|result)_size_max no longer: defaults to `1MiB`": (
-        "The limits are higher."
-    ),
-    r"taskq.outbox.add(_async)? no longer: wake defaults to True": (
-        "NOTIFY made the application's commits take turns. The relay finds the row without it."
-    ),
-}
+# Patterns of differences that are intended, each with the reason.
+ALLOWED: dict[str, str] = {}
+# The user manual, without the pages for contributors.
+MANUAL = (
+    "README.md",
+    "docs/*.md",
+    "docs/guides/**/*.md",
+    "docs/operations/**/*.md",
+    "docs/reference/**/*.md",
+)
+# A block of code, or code within a line.
+CODE = re.compile(r"^```.*?^```|`[^`\n]+`", re.MULTILINE | re.DOTALL)
+
+
+def words_in_code(text: str) -> set[str]:
+    """The names in a page's code. One that is called appears also with a parenthesis: `App(`."""
+    code = "\n".join(CODE.findall(text))
+    return {*re.findall(r"\w+", code), *re.findall(r"\w+\(", code)}
+
+
+class Manual:
+    """Knows which Python names the user manual of a tree shows."""
+
+    def __init__(self, root: Path) -> None:
+        pages = [page for pattern in MANUAL for page in root.glob(pattern)]
+        self.text = "\n".join(page.read_text("utf-8") for page in pages)
+        self._all_words = words_in_code(self.text)
+        # For each name on the API pages, the words of its page.
+        self._api_words: dict[str, set[str]] = {}
+        for page in root.glob("docs/reference/api/*.md"):
+            text = page.read_text("utf-8")
+            for heading in re.findall(r"^## ([\w.]+)$", text, re.MULTILINE):
+                self._api_words[heading] = {heading.rpartition(".")[2], *words_in_code(text)}
+
+    def shows(self, name: str) -> bool:
+        """Whether it shows a name such as `taskq.App`, `taskq.App()` or `taskq.App.task`."""
+        parts = re.fullmatch(r"taskq\.((?:[a-z_]+\.)*)(\w+)(\(\))?(?:\.(\w+))?", name)
+        assert parts is not None, name
+        package, owner, call, member = parts.groups()
+        words = self._api_words.get(package + owner, self._all_words)
+        if call:
+            return f"{owner}(" in words
+        if member is None or member.startswith("__"):
+            return owner in words
+        return {owner, member} <= words
 
 
 def interface_of(root: Path) -> Interface:
@@ -68,56 +100,54 @@ def differences(old: Interface, new: Interface) -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def present() -> Interface:
-    return interface_of(ROOT)
-
-
-@pytest.mark.parametrize("version", RELEASES)
-def test_nothing_is_taken_away(version: str, present: Interface, tmp_path: Path) -> None:
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The packages and the manual of the previous release."""
     try:
-        RELEASES[version].copy_packages(tmp_path)
-        old = interface_of(RELEASES[version].extract(tmp_path, "docs"))
+        root = PREVIOUS.copy_packages(tmp_path_factory.mktemp("release"))
+        return PREVIOUS.extract(root, "README.md", "docs")
     except NoHistory as error:
         pytest.skip(str(error))
-    assert {"taskq.Client.submit", "$ taskq dead redrive", "setting broker.port"} <= old.keys()
-    assert "takes max_retries=" in old["taskq.App.task"]["facts"]
-    found = differences(old, present)
-    breaks = [one for one in found if not any(re.fullmatch(known, one) for known in HARMLESS)]
-    assert not breaks, "\n".join(breaks)
-    # The comparison does notice what is missing: the first release lacks much of the present.
-    if version == "0.1.0":
-        assert {
-            "taskq.Retry is gone",
-            "taskq.App.task no longer: takes unique=",
-            "$ taskq worker no longer: takes --reload alone",
-            "setting raft.previous_secret is gone",
-            "metric tq_tasks_pending_limit is gone",
-        } <= set(differences(present, old))
 
 
-def test_loggers_keep_their_names(tmp_path: Path) -> None:
-    try:
-        old = loggers_of(RELEASES["0.3.0"].extract(tmp_path, "taskq", "cluster"))
-    except NoHistory as error:
-        pytest.skip(str(error))
-    assert {"audit", "taskq.worker", "cluster.node"} <= old
-    unused = {
-        "cluster.gateway.http.port",
-        "cluster.replication.driver",
-        "cluster.server.connections.tcp",
+def test_nothing_documented_is_taken_away(release: Path) -> None:
+    manual = Manual(release)
+    documented = {
+        name: facts
+        for name, facts in interface_of(release).items()
+        if not name.startswith("taskq.") or manual.shows(name)
     }
-    assert old - loggers_of(ROOT) <= unused
+    samples = {
+        "taskq.Client.submit",
+        "taskq.AsyncClient.submit",
+        "taskq.outbox.Relay.drain",
+        "taskq.testing.Broker.run",
+        "$ taskq dead redrive",
+        "setting broker.port",
+        "metric tq_feature_level",
+    }
+    assert samples <= documented.keys()
+    assert "takes max_retries=" in documented["taskq.App.task"]["facts"]
+    assert "taskq.Worker.room_made" not in documented
+
+    breaks = [
+        difference
+        for difference in differences(documented, interface_of(ROOT))
+        if not any(re.fullmatch(pattern, difference) for pattern in ALLOWED)
+    ]
+    assert not breaks, "\n".join(breaks)
 
 
-def test_the_last_release_finds_our_classes_in_a_pickle(tmp_path: Path) -> None:
-    try:
-        root = RELEASES["0.3.0"].copy_packages(tmp_path)
-    except NoHistory as error:
-        pytest.skip(str(error))
-    ours = pickle.dumps({name: pickle.dumps(getattr(taskq, name)) for name in taskq.__all__})
-    program = (
-        "import pickle, sys, taskq; ours = pickle.load(sys.stdin.buffer)\n"
-        "for x in taskq.__all__: assert pickle.loads(ours[x]) == getattr(taskq, x), x"
-    )
-    command = [sys.executable, "-c", program]
-    subprocess.run(command, input=ours, cwd=root, env=environment(root), check=True)
+def test_the_comparison_finds_each_kind_of_break() -> None:
+    old: Interface = {"removed": {}, "changed": {"facts": ["takes delay="], "required": []}}
+    new: Interface = {"added": {}, "changed": {"facts": ["takes queue="], "required": ["queue"]}}
+    assert list(differences(old, new)) == [
+        "changed no longer: takes delay=",
+        "changed now requires queue",
+        "removed is gone",
+    ]
+
+
+def test_documented_loggers_keep_their_names(release: Path) -> None:
+    documented = set(re.findall(r"logger\s+`([\w.]+)`", Manual(release).text))
+    assert {"audit", "taskq.worker"} <= documented
+    assert documented <= loggers_of(ROOT)

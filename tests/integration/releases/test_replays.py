@@ -12,6 +12,8 @@ from chaos.replays.programs import Node, generate
 
 pytestmark = pytest.mark.slow
 
+# Workflows came with 0.3.0.
+VERSIONS = [version for version, release in RELEASES.items() if release.level >= 3]
 BEGIN = f"""
 import json, logging, sys
 from chaos.replays.play import Play
@@ -37,7 +39,7 @@ def begun_by(version, programs, folder):
     return [Saved.from_json(one) for one in json.loads(output)]
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("version", VERSIONS)
 def test_no_finished_step_runs_again(version, tmp_path):
     """A release has stored no order of its timers, so that may differ."""
     programs = [generate(seed, "timers") for seed in range(8)]

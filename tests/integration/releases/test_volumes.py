@@ -1,4 +1,4 @@
-"""Pages and volumes begin with feature level 6. The last release refuses such a folder."""
+"""A folder of 0.5.0 has no pages or volumes. They begin when the present node opens it."""
 
 import subprocess
 import sys
@@ -6,28 +6,39 @@ import sys
 import pytest
 
 import taskq
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
 from taskq.cli.main import run
 from taskq.client.worker_session import completed
-from taskq.commands import UpgradeCluster
 from taskq.machine.store.pages.rows import CLUSTER_READY_MIN
+from tests.integration.releases.conftest import output_of
 from tests.integration.storage.damage import content
 from tests.integration.storage.volumes import volume_paths
 from tests.nodes import clean_environment, serving_node
 
 pytestmark = pytest.mark.slow
 
-PAYLOADS = [bytes([number]) * 20_000 for number in range(3)]
+PAYLOADS = [bytes([number]) * 20_000 for number in range(2)]
+# It reads the payloads from a file.
+SUBMIT = """
+import ast, pathlib, taskq
+
+payloads = ast.literal_eval(pathlib.Path("payloads").read_text())
+with taskq.Client() as client:
+    client.submit_many([{"queue": "work", "payload": payload} for payload in payloads])
+"""
 
 
 @pytest.fixture
-def old(tmp_path):
+def old(variables_of):
     """The environment of a process that runs 0.5.0."""
-    try:
-        return environment(RELEASES["0.5.0"].unpack(tmp_path / "release"))
-    except NoHistory as error:
-        pytest.skip(str(error))
+    return variables_of("0.5.0")
+
+
+def store_with(old, home, payloads):
+    """Makes a data folder with waiting tasks, using the node and the client of a release."""
+    with serving_node(home, environment=old) as node:
+        (home / "payloads").write_text(repr(payloads))
+        output_of(SUBMIT, old, node.url, home)
+    assert not volume_paths(node.folder)
 
 
 def submit_and_stop(node, payload):
@@ -45,18 +56,9 @@ def claim_payloads(node):
 
 def test_volumes_begin_with_the_upgrade_and_backups_hold_their_payloads(tmp_path, old):
     home = tmp_path / "home"
-    with serving_node(home, environment=old) as node:
-        submit_and_stop(node, PAYLOADS[0])
+    store_with(old, home, PAYLOADS[:1])
     with serving_node(home) as node:
         submit_and_stop(node, PAYLOADS[1])
-    assert not volume_paths(node.folder)
-    with serving_node(home, environment=old) as node:
-        node.terminate()
-
-    with serving_node(home) as node:
-        with taskq.Client(node.url) as client:
-            client.call(UpgradeCluster())
-        submit_and_stop(node, PAYLOADS[2])
     assert len(volume_paths(node.folder)) == 1
 
     backup = str(tmp_path / "backup")
@@ -74,12 +76,10 @@ def test_a_backlog_in_heads_and_pages_is_restored_in_order(tmp_path, old):
     payloads = [b"%d" % number * 20 for number in range(CLUSTER_READY_MIN + 500)]
     tasks = [{"queue": "work", "payload": payload} for payload in payloads]
     home = tmp_path / "home"
-    with serving_node(home, environment=old) as node, taskq.Client(node.url) as client:
-        client.submit_many(tasks[:CLUSTER_READY_MIN])
+    store_with(old, home, payloads[:CLUSTER_READY_MIN])
 
     backup = str(tmp_path / "backup")
     with serving_node(home) as node, taskq.Client(node.url) as client:
-        client.call(UpgradeCluster())
         client.submit_many(tasks[CLUSTER_READY_MIN:])
         assert run(["backup", "create", backup, "--url", node.url]) == 0
     restored = tmp_path / "restored"

@@ -1,29 +1,33 @@
-"""Workflows that a release has begun finish on the present code without repeating a step, and the
-other way round. `workflows_program.py` has them: one for each kind of wait, and for cancels."""
+"""Workflows that a release has begun finish on the present code without repeating a step.
 
-import runpy
+Workers of the previous release also finish those of the present code. `workflows_program.py` has
+one workflow for each kind of wait, and for cancels.
+"""
+
+import json
 import shutil
 from collections import defaultdict
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import taskq
 from chaos.live.node import LiveNode
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
-from taskq.commands import GetCluster, UpgradeCluster
-from taskq.levels import LEVEL_MAX
+from chaos.live.released import RELEASES
+from chaos.live.upgrade import PREVIOUS
 from tests.integration.app.lab import Lab
-from tests.integration.workflows.test_patterns import started
+from tests.integration.releases.conftest import output_of
 from tests.nodes import bring_up
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = Path(__file__).with_name("workflows_program.py")
-RELEASE = RELEASES["0.3.0"]
+PRESENT = "present"
+# Workflows came with 0.3.0.
+VERSIONS = [version for version, release in RELEASES.items() if release.level >= 3]
+GO = taskq.Signal("go")
 
 # By workflow: its last state, and its effects after "begin", sorted.
 ENDS = {
@@ -44,217 +48,192 @@ ENDS = {
     "cancel_in_except": "CANCELLED end undo-refund",
     "cancel_in_branch": "CANCELLED end undo",
     "cancel_in_listener": "CANCELLED undo",
+    "cancel_in_undo": "CANCELLED end refund undo-sleep",
+    "cancel_at_now": "CANCELLED end undo-step",
 }
-# The versions raise these cancels at different places. The one that has raised it decides.
-ENDS_IF_BEGUN_BY = {
-    "old": {
-        "cancel_in_undo": "CANCELLED end undo-refund",
-        "cancel_at_now": "CANCELLED end undo-now",
-    },
-    "new": {
-        "cancel_in_undo": "CANCELLED end refund undo-sleep",
-        "cancel_at_now": "CANCELLED end undo-step",
-    },
+# Version 0.3.0 raises these cancels at other places. The version that has raised one decides.
+ENDS_IF_BEGUN_BY_0_3 = {
+    "cancel_in_undo": "CANCELLED end undo-refund",
+    "cancel_at_now": "CANCELLED end undo-now",
 }
-ENDS_IF_BEGUN_BY["0.4.0"] = ENDS_IF_BEGUN_BY["new"]
-ENDS_IF_BEGUN_BY["0.5.0"] = ENDS_IF_BEGUN_BY["new"]
+# Submits the workflows, and waits until each has made its first effect and is suspended.
+BEGIN_ALL = f"""
+import json, pathlib, time
+import flows
 
+handles = {{}}
+for name in {list(ENDS)}:
+    workflow = flows.graph() if name == "graph" else getattr(flows, name)
+    handles[name] = workflow.submit()
 
-@pytest.fixture(scope="module")
-def versions(tmp_path_factory):
-    """The variables of a process of each version."""
-    try:
-        return {
-            "old": environment(RELEASE.unpack(tmp_path_factory.mktemp("release"))),
-            "0.4.0": environment(RELEASES["0.4.0"].unpack(tmp_path_factory.mktemp("release"))),
-            "0.5.0": environment(RELEASES["0.5.0"].unpack(tmp_path_factory.mktemp("release"))),
-            "new": {},
-        }
-    except NoHistory as error:
-        pytest.skip(str(error))
+def have_begun():
+    effects = pathlib.Path("effects").read_text().splitlines()
+    return {{effect.split()[0] for effect in effects}} == handles.keys()
+
+while not have_begun() or flows.app.client.stats().states["leased"]:
+    time.sleep(0.05)
+handles["cancel_unheard"].cancel()
+assert not any(handle.status().finished for handle in handles.values())
+print(json.dumps({{name: str(handle.id) for name, handle in handles.items()}}))
+"""
+# Submits the workflow `order`, and waits until it is suspended.
+BEGIN_ORDER = """
+import json, time
+import flows
+
+handle = flows.order.submit()
+while not handle.status().suspended:
+    time.sleep(0.05)
+print(json.dumps({"order": str(handle.id)}))
+"""
 
 
 class Site:
-    """A node that a release has founded, workers, and the workflows by their names."""
+    """A node, and the workers of the module `flows` in `folder`."""
 
-    def __init__(self, folder, versions, stack, founder="old"):
-        self.folder, self.versions, self.handles = folder, versions, {}
-        self.node = LiveNode(folder / "node")
-        stack.callback(self.node.kill)
-        self.start_node(founder)
-        self.lab = stack.enter_context(closing(Lab(folder, self.node.url)))
-        self.client = self.lab.client
-        shutil.copy(PROGRAM, folder / "flows.py")
+    def __init__(self, folder, variables_of):
+        self.folder = folder
+        self.worker_options = []
+        self._variables_of = variables_of
+        self._node = LiveNode(folder / "node")
+        self.app = taskq.App(self._node.url)
+        self._lab = Lab(folder, self._node.url)
+        self.client = self._lab.client
+        (folder / "effects").touch()
 
-    def start_node(self, version):
-        self.node.environment = self.versions[version]
-        bring_up(self.node)
-
-    def upgrade(self, level):
-        self.node.kill()
-        self.start_node("new")
-        if level > RELEASE.level:
-            self.client.call(UpgradeCluster())
-        assert self.client.call(GetCluster()).level == level
+    def close(self):
+        self.app.close()
+        self._lab.close()
+        if self._node.running:
+            self._node.kill()
 
     def work(self, version, **variables):
-        variables |= {"VERSION": version, **self.versions[version]}
-        return self.lab.work("flows:app", "--executor=thread", *self.queues, **variables)
+        variables |= {"VERSION": version, **self._variables(version)}
+        return self._lab.work("flows:app", "--executor=thread", *self.worker_options, **variables)
 
-    def begin(self, version, program):
-        """Lets a worker run each workflow up to its first wait."""
-        names = [*ENDS, *ENDS_IF_BEGUN_BY[version]]
-        self.queues = [f"--queue={name}" for name in ("open", *names)]
-        for name in names:
-            self.handles[name] = (program[name]() if name == "graph" else program[name]).submit()
+    def begin(self, version, script):
+        """Runs a script with the node, worker and client of a version, and then kills the node.
+
+        Starts the present node on its folder, and returns the handles of the script's workflows.
+        """
+        self._start_node(version)
         worker = self.work(version)
-        until(
-            lambda: len(self.effects()) == len(names) and not self.client.stats().states["leased"],
-            within_secs=30,
-        )
+        printed = output_of(script, self._variables(version), self._node.url, self.folder)
         worker.terminate()
         assert worker.wait(30) == 0
-        self.handles["cancel_unheard"].cancel()
-        assert not [name for name, handle in self.handles.items() if handle.status().finished]
-
-    def finish(self, *versions):
-        for name, handle in self.handles.items():
-            taskq.Signal("go").send(handle)
-            self.client.resume_queue(name)
-        for version in versions:
-            self.work(version, **{"TAKES_TURNS": "1"} if len(versions) > 1 else {})
-        until(
-            lambda: all(handle.status().finished for handle in self.handles.values()),
-            within_secs=30,
-        )
+        self._node.kill()
+        self._start_node(PRESENT)
+        return {name: self.app.handle(task_id) for name, task_id in json.loads(printed).items()}
 
     def effects(self):
-        """By workflow, the version and the name of each effect."""
-        found, file = defaultdict(list), self.folder / "effects"
-        for name, *effect in map(str.split, file.read_text().splitlines() if file.exists() else []):
+        """By workflow, the words of each effect."""
+        found = defaultdict(list)
+        for line in (self.folder / "effects").read_text().splitlines():
+            name, *effect = line.split()
             found[name].append(effect)
         return found
 
-    def ends(self):
-        ends = {}
-        for name, (_, *later) in self.effects().items():
-            status = self.handles[name].status()
-            error = [status.error] if status.state.name == "DEAD" else []
-            ends[name] = " ".join([status.state.name, *sorted(what for _, what in later), *error])
-        return ends
+    def _start_node(self, version):
+        self._node.environment = self._variables(version)
+        bring_up(self._node)
+
+    def _variables(self, version):
+        return {} if version == PRESENT else self._variables_of(version)
+
+
+@pytest.fixture
+def site(tmp_path, variables_of):
+    with closing(Site(tmp_path, variables_of)) as site:
+        yield site
+
+
+def end_of(handle, effects):
+    """Describes how a workflow has ended, in the format of `ENDS`."""
+    status = handle.status()
+    actions = sorted(action for _, action in effects[1:])
+    error = [status.error] if status.state is taskq.TaskState.DEAD else []
+    return " ".join([status.state.name, *actions, *error])
 
 
 @pytest.mark.parametrize(
-    ("begins", "level", "finish"),
+    ("beginner", "finishers"),
     [
-        ("old", LEVEL_MAX, "new"),
-        ("0.4.0", LEVEL_MAX, "new"),
-        ("0.5.0", LEVEL_MAX, "new"),
-        ("old", RELEASE.level, "new"),
-        ("old", LEVEL_MAX, "old and new"),
-        ("new", LEVEL_MAX, "old"),
-        ("new", RELEASE.level, "old and new"),
+        *((version, [PRESENT]) for version in VERSIONS),
+        (PREVIOUS.version, [PREVIOUS.version, PRESENT]),
+        (PRESENT, [PREVIOUS.version]),
     ],
+    ids=str,
 )
-def test_begun_workflows_finish_without_repeating_a_step(
-    tmp_path, monkeypatch, versions, begins, level, finish
-):
-    with ExitStack() as stack:
-        site = Site(tmp_path, versions, stack, "old" if begins == "new" else begins)
-        monkeypatch.setenv("TASKQ_URL", site.node.url)
-        program = runpy.run_path(str(PROGRAM))
-        stack.enter_context(program["app"])
-        if begins == "new":
-            site.upgrade(level)
-        site.begin(begins, program)
-        if begins != "new":
-            site.upgrade(level)
-        site.finish(*finish.split(" and "))
+def test_begun_workflows_finish_without_repeating_a_step(site, beginner, finishers):
+    shutil.copy(PROGRAM, site.folder / "flows.py")
+    site.worker_options = [f"--queue={name}" for name in ("open", *ENDS)]
+    handles = site.begin(beginner, BEGIN_ALL)
 
-        assert site.ends() == ENDS | ENDS_IF_BEGUN_BY[begins]
-        effects = site.effects().values()
-        assert all(one[0] == [begins, "begin"] for one in effects)
-        enders = {version for one in effects for version, what in one if what == "end"}
-        assert enders == set(finish.split(" and "))
+    for name, handle in handles.items():
+        GO.send(handle)
+        site.client.resume_queue(name)
+    turns = {"TAKES_TURNS": "1"} if len(finishers) > 1 else {}
+    for version in finishers:
+        site.work(version, **turns)
+    until(lambda: all(handle.status().finished for handle in handles.values()), within_secs=30)
 
-
-def test_talking_names_the_upgrade_below_level_4_and_loses_nothing(tmp_path, versions):
-    with ExitStack() as stack:
-        site = Site(tmp_path, versions, stack)
-        shop = started(site.lab, site.node.url)
-        stack.enter_context(shop.app)
-        shop.added.send(cart := shop.cart.submit("ann"), 3, key="first")
-        greeting = shop.greeting.submit()
-        until(lambda: "The values of task" in site.lab.log(), within_secs=30)
-        for level in (3, LEVEL_MAX):  # the node of 0.3.0 answers first, and then ours at level 3
-            for call in (
-                lambda: cart.result(timeout=30),
-                lambda: shop.added.send(shop.cart.spec("bob"), 1, start=True),
-                lambda: shop.added.ask(greeting, 1),
-                lambda: shop.text.get(greeting),
-            ):
-                with pytest.raises(taskq.TaskqError, match="taskq cluster upgrade"):
-                    call()
-            site.upgrade(level)
-        site.client.actions.redrive([cart.id])
-        assert shop.added.ask(cart, 4, timeout=30) == 7
-        shop.go_on.send(greeting)
-        assert list(shop.text.watch(greeting, timeout=30))[-1] == "goodbye"
+    effects = site.effects()
+    ends = {name: end_of(handle, effects[name]) for name, handle in handles.items()}
+    assert ends == (ENDS | ENDS_IF_BEGUN_BY_0_3 if beginner == "0.3.0" else ENDS)
+    assert all(first == [beginner, "begin"] for first, *_ in effects.values())
+    enders = {version for name in ENDS for version, action in effects[name] if action == "end"}
+    assert enders == set(finishers)
 
 
-LEVEL_5_PROGRAM = """
+REPEATING_PROGRAM = """
 import taskq
 
 app = taskq.App(queue="shop")
-go = taskq.Signal("go")
+
+@app.workflow(name="order", max_retries=0)
+def order():
+    taskq.Signal("go").wait()
+    return [taskq.step("mail", str, user) for user in "ab"]
+"""
+
+
+def test_a_workflow_that_0_4_has_begun_cannot_repeat_a_step_name(site):
+    (site.folder / "flows.py").write_text(REPEATING_PROGRAM)
+    early = site.begin("0.4.0", BEGIN_ORDER)["order"]
+    site.work(PRESENT)
+    late = site.app.by_name("order").options(queue="shop").submit()
+    GO.send(early)
+    GO.send(late)
+
+    assert late.result(timeout=30) == ["a", "b"]
+    with pytest.raises(taskq.TaskFailed, match="'mail' is used twice"):
+        early.result(timeout=30)
+
+
+UNDOING_PROGRAM = """
+import taskq
+
+app = taskq.App(queue="shop")
 refund = app.task(name="refund")(lambda: None)
 
 @app.workflow(name="order")
 def order():
     taskq.undo(refund.spec())
-    go.wait()
+    taskq.Signal("go").wait()
     taskq.rollback("refunded")
-
-@app.workflow(name="mails")
-def mails():
-    go.wait()
-    return [taskq.step("mail", str, user) for user in "ab"]
 """
 
 
-def test_undos_and_repeated_names_need_level_5_and_a_new_worker(tmp_path, monkeypatch, versions):
-    with ExitStack() as stack:
-        site = Site(tmp_path, versions, stack, "0.4.0")
-        site.queues = []
-        (tmp_path / "flows.py").write_text(LEVEL_5_PROGRAM)
-        monkeypatch.setenv("TASKQ_URL", site.node.url)
-        program = runpy.run_path(str(tmp_path / "flows.py"))
-        stack.enter_context(program["app"])
-        worker = site.work("new")
-        order = program["order"].submit()
-        early = program["mails"].submit()
-        with pytest.raises(taskq.TaskFailed, match="taskq cluster upgrade"):
-            order.result(timeout=30)
-        until(lambda: early.status().suspended, within_secs=30)
+def test_a_forgotten_worker_of_0_4_leaves_a_workflow_with_undos_alone(site):
+    (site.folder / "flows.py").write_text(UNDOING_PROGRAM)
+    order = site.begin(PRESENT, BEGIN_ORDER)["order"]
+    forgotten = site.work("0.4.0")
+    GO.send(order)
+    until(lambda: order.status().waits.code == "unknown_name", within_secs=30)
+    forgotten.terminate()
 
-        site.upgrade(LEVEL_MAX)
-        late = program["mails"].submit()
-        for handle in (early, late):
-            program["go"].send(handle)
-        assert late.result(timeout=30) == ["a", "b"]
-        with pytest.raises(taskq.TaskFailed, match="'mail' is used twice"):
-            early.result(timeout=30)
-
-        site.client.actions.redrive([order.id])
-        until(lambda: order.status().suspended, within_secs=30)
-        worker.terminate()
-        worker.wait(30)
-        worker = site.work("0.4.0")
-        program["go"].send(order)
-        until(lambda: order.status().waits.code == "unknown_name", within_secs=30)
-        worker.terminate()
-        site.work("new")
-        assert order.result(timeout=30) == "refunded"
+    site.work(PRESENT)
+    assert order.result(timeout=30) == "refunded"
 
 
 SHIELDED_PROGRAM = """
@@ -281,32 +260,15 @@ def order():
 """
 
 
-@pytest.mark.parametrize(("begins", "ends"), [("new", "new"), ("0.5.0", "new"), ("new", "0.5.0")])
-def test_an_undo_in_a_shield_works_on_a_node_of_0_5(tmp_path, monkeypatch, versions, begins, ends):
-    with ExitStack() as stack:
-        site = Site(tmp_path, versions, stack, "0.5.0")
-        site.queues = []
-        (tmp_path / "flows.py").write_text(SHIELDED_PROGRAM)
-        monkeypatch.setenv("TASKQ_URL", site.node.url)
-        program = runpy.run_path(str(tmp_path / "flows.py"))
-        stack.enter_context(program["app"])
-        worker = site.work(begins)
-        order = program["order"].submit()
-        until(lambda: order.status().suspended, within_secs=30)
-        assert order.status().redrive_from == ""
-        worker.terminate()
-        worker.wait(30)
+def test_an_undo_that_0_5_has_declared_in_a_shield_runs_and_can_be_redriven(site):
+    (site.folder / "flows.py").write_text(SHIELDED_PROGRAM)
+    order = site.begin("0.5.0", BEGIN_ORDER)["order"]
+    site.work(PRESENT)
+    GO.send(order)
+    until(lambda: order.status().finished, within_secs=30)
 
-        site.work(ends)
-        program["go"].send(order)
-        until(lambda: order.status().finished, within_secs=30)
-        (tmp_path / "parcel").write_text("ship")
-        if begins == ends:
-            with pytest.raises(taskq.RequestRefused, match="up to charge"):
-                site.client.steps.redrive(order.id, from_step="go")
-        with pytest.raises(taskq.TaskqError, match="taskq cluster upgrade"):
-            site.client.steps.redrive(order.id, from_step="charge", keep_keys=True)
-        site.client.steps.redrive(order.id, from_step="charge")
-        order.result(timeout=30)
-        effects = [effect for (effect,) in site.effects()["order"]]
-        assert effects == ["mail", "charge", "refund", "charge", "ship"]
+    (site.folder / "parcel").write_text("ship")
+    site.client.steps.redrive(order.id, from_step="charge")
+    order.result(timeout=30)
+    effects = [effect for (effect,) in site.effects()["order"]]
+    assert effects == ["mail", "charge", "refund", "charge", "ship"]

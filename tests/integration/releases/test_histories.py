@@ -1,29 +1,25 @@
-"""The three cases of docs/upgrading-from-0.3.md, on real processes, with what 0.4.0 has stored."""
+"""The present code reads the waits and the output that workflows of 0.4.0 have stored."""
 
 import json
 import re
-import shlex
 from contextlib import closing
 
 import grpc
 import httpx
 import pytest
 
-from chaos.live.node import LiveNode
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
 from taskq.results import TaskState
 from tests.integration.app.lab import Lab
 from tests.integration.gateway.grpc_node import GRPC, generate
 from tests.integration.gateway.rest_node import REST
-from tests.nodes import bring_up
+from tests.integration.releases.conftest import output_of
+from tests.nodes import serving_node
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio
-app = taskq.App(queue=os.environ["Q"])
+app = taskq.App()
 
 @app.workflow(name="grace")
 def grace():
@@ -44,48 +40,36 @@ def chat(turn):
     taskq.step("answer", taskq.current_task().write, f"turn {turn}")
     if turn == 1:
         taskq.restart(2)
+"""
+BEGIN = """
+import time
+from flows import app, chat, invoice
 
-@app.workflow(name="refresh")
-async def refresh():
-    is_quick = os.path.exists("quick")
-    try:
-        fetch = taskq.step_async("fetch", asyncio.sleep, 0 if is_quick else 600, "1.08")
-        return await asyncio.wait_for(fetch, 600 if is_quick else 0.05)
-    except TimeoutError:
-        await taskq.step_async("report", int)
-        raise
+chat_handle = chat.submit(1)
+invoice_handle = invoice.submit()
+chat_handle.result(timeout=40)
+while not any(task.suspended for task in app.client.tasks(name="grace")):
+    time.sleep(0.05)
+print(chat_handle.id, invoice_handle.id)
 """
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory):
+def site(tmp_path_factory, variables_of):
     """The present node and worker, after those of 0.4.0 have run a chat and begun an invoice."""
-    folder = tmp_path_factory.mktemp("notes")
-    try:
-        old = environment(RELEASES["0.4.0"].unpack(tmp_path_factory.mktemp("release")))
-    except NoHistory as error:
-        pytest.skip(str(error))
-    node = LiveNode(folder / "node", {**REST, **GRPC})
-    node.environment = old
-    try:
-        bring_up(node)
-        with closing(Lab(folder, node.url)) as lab:
-            lab.write(flows=PROGRAM)
-            worker = lab.work("flows:app", "--executor=thread", **old)
-            lab.chat = lab.submit("chat", 1)
-            lab.invoice = lab.submit("invoice")
-            lab.chat.result(timeout=60)
-            until(lambda: [task for task in lab.client.tasks(name="grace") if task.suspended])
-            worker.terminate()
-            worker.wait(30)
-            node.kill()
-            node.environment = {}
-            bring_up(node)
-            lab.work("flows:app", "--concurrency=1")
-            lab.addresses = node.addresses()
-            yield lab
-    finally:
-        node.kill()
+    folder = tmp_path_factory.mktemp("histories")
+    old = variables_of("0.4.0")
+    home = folder / "node"
+    with serving_node(home, environment=old) as node, closing(Lab(folder, node.url)) as lab:
+        lab.write(flows=PROGRAM)
+        lab.work("flows:app", "--executor=thread", **old)
+        chat_id, invoice_id = output_of(BEGIN, old, node.url, folder).split()
+    with serving_node(home, {**REST, **GRPC}) as node, closing(Lab(folder, node.url)) as lab:
+        lab.work("flows:app", "--executor=thread")
+        lab.chat = lab.client.task(chat_id)
+        lab.invoice = lab.client.task(invoice_id)
+        lab.addresses = node.addresses()
+        yield lab
 
 
 def command(site, *arguments):
@@ -103,23 +87,13 @@ def test_a_deferred_cancellation_is_named_and_can_be_forced(site):
     (child,) = site.client.tasks(name="grace")
     named = f'the shielded child "grace" (task {child.id})'
     assert named in command(site, "cancel", task_id)
-    until(lambda: 'its wait for the child "grace" is shielded' in site.log(1), within_secs=60)
+    until(lambda: 'its wait for the child "grace" is shielded' in site.log(0), within_secs=60)
     note = rest(site, f"tasks/{task_id}").json()["cancel_note"]
     assert named in note
     assert f"`taskq cancel {task_id} --force`" in note
     command(site, "cancel", task_id, "--force")
     states = [status.state for status in site.client.statuses([task_id, child.id])]
     assert states == [TaskState.CANCELLED] * 2
-
-
-def test_a_stored_timeout_kills_at_once_and_its_redrive_works(site):
-    handle = site.submit("refresh", max_retries=3)
-    until(lambda: handle.status().finished, within_secs=60)
-    status = handle.status()
-    assert (status.state, status.attempt) == (TaskState.DEAD, 1)
-    (site.folder / "quick").touch()
-    command(site, *shlex.split(re.search("`taskq (.*?)`", status.reason)[1]))
-    assert handle.result(timeout=60) == "1.08"
 
 
 def test_every_reader_gets_the_plain_name_of_a_step(site, tmp_path):
