@@ -341,12 +341,25 @@ def test_a_result_reaches_its_branch_while_another_works(app, broker):
     assert state_of(handle) == "COMPLETED"
 
 
-def test_a_soft_time_limit_fails_the_step(app, broker):
-    @app.workflow(soft_timeout=0.01, max_retries=0)
-    async def slow():
-        await taskq.step_async("slow", asyncio.sleep, 30)
+def test_a_soft_time_limit_fails_the_step(app, broker, monkeypatch):
+    limit_secs = 3_600
+    skipped_secs = 0
 
-    slow.submit()  # the first run of a process talks to the cluster before its step
+    @app.on_process_start
+    async def let_the_step_skip_time():
+        loop = asyncio.get_running_loop()
+        real_time = loop.time
+        monkeypatch.setattr(loop, "time", lambda: real_time() + skipped_secs)
+
+    async def outlast_the_limit():
+        nonlocal skipped_secs
+        skipped_secs = limit_secs
+        await asyncio.Event().wait()
+
+    @app.workflow(soft_timeout=limit_secs, max_retries=0)
+    async def slow():
+        await taskq.step_async("slow", outlast_the_limit)
+
     handle = slow.submit()
     broker.run(app)
     assert "step 'slow' failed with SoftTimeout" in error_of(handle)
