@@ -138,7 +138,7 @@ class ExtraSlots:
                 if is_temporary(error):
                     await real_sleep_async(POLL_SECS)
                     self._standstill.set()
-                else:  # for example, the cluster is too old to support the request
+                else:
                     await self._back_off()
 
     def _wake(self) -> None:

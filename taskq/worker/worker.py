@@ -477,7 +477,7 @@ class Worker:
             self._keeper.report(report_of_shutdown(holding.task), output_stored)
         else:
             self._keeper.report(report_of(holding.task, ended, secs), output_stored)
-            if ended.limit and self._intake.metering.can_return:
+            if ended.limit:
                 # The run has paused a rate or concurrency limit, which prefetched tasks may share.
                 self._intake.give_back_all()
 

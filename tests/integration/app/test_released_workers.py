@@ -1,7 +1,6 @@
-"""Typed arguments and new options in a deploy during which the released version still runs."""
+"""Producers and workers in a deploy during which the previous release still runs."""
 
 import runpy
-from collections.abc import Iterator
 from contextlib import closing
 from datetime import date
 from decimal import Decimal
@@ -10,111 +9,79 @@ from types import SimpleNamespace
 
 import pytest
 
-import taskq
-from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from tests.integration.app.lab import Lab
-from tests.nodes import bring_up
+from tests.nodes import bring_up, serving_node
 from tests.waiting import until
 
-OLD = """
-from decimal import Decimal
-assert not hasattr(taskq, "Retry"), "the released version"
-app = taskq.App()
-
-@app.task(name="ship")
-def ship(order: dict):
-    return {"due": order["due"], "price": str(Decimal(order["price"]) * 2), "by": "old"}
+# Defines `release` in a program, as "previous" or "present".
+RELEASE = """
+release = "previous" if taskq.__path__[0].endswith("/released/taskq") else "present"
 """
-NEW = """
-from contextvars import ContextVar
+SHOP = """
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-tenant = ContextVar("tenant", default="nobody")
-app = taskq.App(carry=[tenant])
+app = taskq.App()
 
 @dataclass
 class Order:
     due: date
     price: Decimal
-    by: str = ""
+    worker_release: str = ""
 
 @app.task(name="ship")
 def ship(order: Order) -> Order:
-    return Order(order.due, order.price * 2, tenant.get())
-
-@app.task(name="years", batch=10, batch_wait=0.01)
-def years(days: list[date]) -> list[int]:
-    return [day.year for day in days]
-
-troubles = [taskq.Retry(after=0.01), taskq.Pause("api", 0.01), taskq.Retry(after=0.01, counts=True)]
-
-@app.task(name="busy", max_retries=1, backoff=0.01)
-def busy():
-    if troubles:
-        raise troubles.pop()
-    return taskq.current_task().attempt
+    return Order(order.due, order.price * 2, release)
 """
-OLD_PRODUCER = """
-import old
-print(old.ship.submit({"due": "2030-01-02", "price": "1.5"}).result(timeout=60))
+PRODUCER = """
+from shop import Decimal, Order, date, ship
+print(ship.submit(Order(date(2030, 1, 2), Decimal("1.5"))).result(timeout=60).price)
 """
 DAY = date(2030, 1, 2)
 
 
-@pytest.fixture
-def released(tmp_path: Path) -> dict[str, str]:
+def environment_of_previous_release(folder: Path) -> dict[str, str]:
+    """Returns the environment variables with which a process runs the previous release."""
     try:
-        return environment(RELEASES["0.1.0"].unpack(tmp_path / "released"))
+        return environment(RELEASES["0.6.0"].unpack(folder / "released"))
     except NoHistory as error:
         pytest.skip(str(error))
 
 
-@pytest.fixture
-def old_node(tmp_path: Path, released: dict[str, str]) -> Iterator[LiveNode]:
-    with LiveNode(tmp_path / "node", environment=released) as node:
-        node.knows_gateway = False
-        bring_up(node)
-        yield node
-
-
 @pytest.mark.slow
 def test_producers_then_workers_then_the_node(
-    tmp_path: Path, old_node: LiveNode, released: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("TASKQ_URL", old_node.url)
-    with closing(Lab(tmp_path, old_node.url)) as lab:
-        lab.write(old=OLD, new=NEW)
-        new = SimpleNamespace(**runpy.run_path(str(tmp_path / "new.py")))
-        new.tenant.set("acme")
-        ship, order = new.ship.options(soft_timeout=60), new.Order(DAY, Decimal("9.90"))
+    released = environment_of_previous_release(tmp_path)
+    with (
+        serving_node(tmp_path / "node", environment=released) as node,
+        closing(Lab(tmp_path, node.url)) as lab,
+    ):
+        monkeypatch.setenv("TASKQ_URL", node.url)
+        lab.write(shop=RELEASE + SHOP)
+        shop = SimpleNamespace(**runpy.run_path(str(tmp_path / "shop.py")))
 
-        def shipped_by() -> str:
-            result = ship.submit(order).result(timeout=60)
-            assert (result.due, result.price) == (DAY, Decimal("19.80"))
-            return result.by
+        def release_that_ships() -> str:
+            shipped = shop.ship.submit(shop.Order(DAY, Decimal("9.90"))).result(timeout=60)
+            assert shipped.due == DAY
+            assert shipped.price == Decimal("19.80")
+            return shipped.worker_release
 
-        with new.app:
-            old_worker = lab.work("old:app", "--executor=thread", **released)
-            assert shipped_by() == "old"
-            unknown = new.years.submit(DAY)
-            until(lambda: "does not know" in lab.log(0), within_secs=30)
-            with pytest.raises(taskq.RequestRefused, match=r"(?i)upgrade"):
-                ship.options(unique=True).submit(order)
+        with shop.app:
+            old_worker = lab.work("shop:app", "--executor=thread", **released)
+            assert release_that_ships() == "previous"
 
-            lab.work("new:app", "--concurrency=1")
-            until(lambda: shipped_by() == "acme", within_secs=60)
+            lab.work("shop:app", "--concurrency=1")
+            until(lambda: release_that_ships() == "present", within_secs=60)
             old_worker.terminate()
             assert old_worker.wait(30) == 0
-            assert unknown.result(timeout=60) == 2030
-            assert new.busy.submit().result(timeout=60) == 2
 
-            old_node.kill()
-            old_node.environment = {}
-            old_node.knows_gateway = True
-            bring_up(old_node)
-            assert shipped_by() == "acme"
-            assert lab.start("-c", OLD_PRODUCER, PYTHONPATH=released["PYTHONPATH"]).wait(60) == 0
-            assert lab.log() == "{'due': '2030-01-02', 'price': '3.0', 'by': 'nobody'}\n"
+            node.kill()
+            node.environment = {}
+            bring_up(node)
+            assert release_that_ships() == "present"
+            old_producer = lab.start("-c", PRODUCER, PYTHONPATH=released["PYTHONPATH"])
+            assert old_producer.wait(60) == 0
+            assert lab.log() == "3.0\n"

@@ -11,8 +11,6 @@ from types import SimpleNamespace
 import pytest
 
 import taskq
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
 from taskq import TaskState, outbox
 from tests.integration.app.lab import Lab
 from tests.nodes import serving_node, whole_cluster
@@ -20,7 +18,7 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
-# The module passes the option only at each submit, so that version 0.5.0 can load it too.
+# This module passes the option only at each submit.
 BANK = """
 import signal, time
 key = os.environ.get("KEY")
@@ -275,36 +273,10 @@ def test_no_task_runs_twice_when_the_leader_and_a_worker_are_killed(tmp_path, mo
         assert len(completed) > 250
 
 
-@pytest.fixture
-def released(tmp_path):
-    """The environment in which a process runs version 0.5.0."""
-    try:
-        return environment(RELEASES["0.5.0"].unpack(tmp_path / "released"))
-    except NoHistory as error:
-        pytest.skip(str(error))
-
-
-def test_a_function_can_ask_a_node_of_0_5_0_for_another_run(tmp_path, monkeypatch, released):
-    with (
-        serving_node(tmp_path / "node", environment=released) as node,
-        opened_bank(tmp_path, node.url, monkeypatch) as bank,
-    ):
-        handle = bank.module.app.submit("charge", "busy", "postpone")
-        bank.work_with_decorator()
-        until(lambda: bank.effects()["busy"] > 1, within_secs=60, seen=bank.lab.log)
-        bank.let_runs_finish()
-        handle.result(timeout=60)
-        assert handle.status().lease_expiries == 0
-
-
-@pytest.mark.parametrize("stop_signal", [signal.SIGTERM, signal.SIGKILL])
-def test_a_worker_of_0_5_0_never_causes_a_second_run(bank, released, stop_signal):
-    finished = bank.pay.submit("finished")
-    running = bank.pay.submit("running", "hold")
-    worker = bank.work("--concurrency=1", "--graceful-shutdown-timeout=0.1", **released)
-    bank.await_effect("running")
-    finished.result(timeout=60)
-    worker.send_signal(stop_signal)
-    assert_interrupted(running, "its worker")
-    bank.drain("--concurrency=1")
-    assert bank.effects() == {"finished": 1, "running": 1, "last": 1}
+def test_a_function_with_the_option_can_ask_for_another_run(bank):
+    handle = bank.module.app.submit("charge", "busy", "postpone")
+    bank.work_with_decorator()
+    until(lambda: bank.effects()["busy"] > 1, within_secs=60, seen=bank.lab.log)
+    bank.let_runs_finish()
+    handle.result(timeout=60)
+    assert handle.status().lease_expiries == 0

@@ -17,12 +17,9 @@ import taskq
 from chaos.live.cluster import LiveCluster
 from chaos.ports import free_port
 from cluster.storage.leveldb.binding import plyvel
-from taskq.functions.encryption import seal_spec
 from tests.integration.app.lab import Lab
-from tests.integration.app.test_released_with_workflows import environment_of
 from tests.integration.backup.backed_up import fetch, reader_of
-from tests.integration.encryption.conftest import NEW, OLD, OLD_ID
-from tests.nodes import serving_node
+from tests.integration.encryption.conftest import NEW, OLD
 from tests.waiting import until
 
 SHOP = """
@@ -165,11 +162,6 @@ task = __import__("django_tasks" if django.VERSION < (6,) else "django.tasks", f
 def swap(text):
     return text.replace("django", "djangoresult")
 """
-RELEASED = """
-assert not hasattr(taskq, "Encrypted"), "the released version"
-app = taskq.App(queue=os.environ["Q"])
-app.task(name="size")(taskq.raw(lambda data: data))
-"""
 WAYS = {
     *("argument", "result", "waiting", "specs", "pipeline", "batch", "batchtwo", "msgpack", "raw"),
     *("debounced", "debouncing", "replaced", "replacing", "unique", "periodic", "schedule"),
@@ -251,21 +243,3 @@ def test_where_marked_text_is_found(tmp_path: Path, keys: str) -> None:
     assert found["worker's log"] == {"error"}
     for place in ("backup", "REST", "page"):
         assert found[place] >= {"argument", "result", "step", "signal", "output", "log"}, place
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", [pytest.param("0.1.0", marks=pytest.mark.thorough), "0.2.0"])
-def test_a_released_worker_gives_the_task_back(tmp_path: Path, version: str) -> None:
-    released = environment_of(version, tmp_path)
-    with serving_node(tmp_path / "node") as node, closing(Lab(tmp_path, node.url)) as lab:
-        lab.write(old=RELEASED)
-        spec = taskq.TaskSpec(queue=lab.queue, name="size", payload=b"x")
-        seal_spec(spec, taskq.Encrypted([OLD]).first)
-        handle = lab.client.submit_spec(spec)
-        lab.work("old:app", "--executor=thread", **released)
-        try:
-            until(lambda: lab.client.status(handle.id).waits.code == "unknown_name")
-        except AssertionError as error:
-            error.add_note(f"{lab.client.status(handle.id)}\nThe worker's log:\n{lab.log()}")
-            raise
-        assert OLD_ID in lab.client.status(handle.id).args

@@ -9,11 +9,9 @@ from pathlib import Path
 import pytest
 
 import taskq
-from chaos.live.node import LiveNode
 from taskq import Again
 from tests.integration.app.lab import Lab
-from tests.integration.app.test_released_with_workflows import environment_of
-from tests.nodes import bring_up, whole_cluster
+from tests.nodes import whole_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -169,22 +167,6 @@ def test_a_process_that_computes_or_dies_holds_nothing_back(lab: Lab) -> None:
     assert handle.logs().lines[0].text.endswith("ERROR shop: last words")
     begun(handle := lab.submit("holds"))
     handle.cancel()
-
-
-def test_a_task_succeeds_on_a_node_of_an_earlier_version(tmp_path: Path) -> None:
-    with LiveNode(tmp_path / "node") as old:
-        old.environment = environment_of("0.2.0", tmp_path)
-        bring_up(old)
-        lab = Lab(tmp_path, old.url)
-        try:
-            lab.write(shop=SHOP)
-            lab.work("shop:app", "--concurrency=1")
-            lab.result("fast", 20_000)
-            lab.result("chat", "x")
-            until(lambda: lab.log().count("succeeded") == 2)
-            assert lab.log().count("They need feature level 3") == 1
-        finally:
-            lab.close()
 
 
 @pytest.mark.parametrize(

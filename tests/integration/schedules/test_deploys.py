@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 
 import taskq
-from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.messages.catalogue import ListFunctions
-from tests.nodes import bring_up, serving_node
+from tests.nodes import serving_node
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -175,22 +174,10 @@ def released(version, folder):
         pytest.skip(str(error))
 
 
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0"])
-def test_a_released_worker_is_replaced_by_a_new_one(site, version):
+def test_a_released_worker_is_replaced_by_a_new_one(site):
     site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")})
     site.build("new", {"shop.py": APP + periodic("report")}, date=10**9)
-    site.start("old", "shop:app", **released(version, site.folder))
+    site.start("old", "shop:app", **released("0.6.0", site.folder))
     site.has("report", "tidy")
     site.start("new", "shop:app", says="in the code: tidy")
     site.has("report")
-
-
-def test_a_new_worker_declares_to_a_node_of_level_4(tmp_path):
-    with ExitStack() as stack:
-        node = stack.enter_context(LiveNode(tmp_path, environment=released("0.4.0", tmp_path)))
-        bring_up(node)
-        site = Site(tmp_path, node.url, stack)
-        site.build("1", {"shop.py": APP + periodic("report")})
-        site.start("1", "shop:app", says="Schedules: report")
-        site.publishes("shop.ping shop.pong shop.report")
-        assert "WARNING" not in site.log

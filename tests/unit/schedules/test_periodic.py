@@ -1,11 +1,8 @@
 """`@app.periodic`, and what a worker does with it."""
 
-import logging
 import os
 import sys
-import time
 from datetime import UTC, datetime, timedelta
-from logging.handlers import BufferingHandler
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -15,8 +12,7 @@ import pytest
 
 import taskq
 from taskq.app.periodic import Periodic
-from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules, PutSchedule
-from taskq.worker import declaration
+from taskq.messages.schedules import PutSchedule
 
 
 def report(day: int = 0) -> None:
@@ -114,47 +110,3 @@ def test_a_cell_that_runs_again_replaces_its_schedule(cell: str) -> None:
     for every in (1, 2):
         exec(cell.format(f"app.periodic(task, every={every})"), notebook)
     assert [put.every_ms for put in app.worker_schedules().schedules] == [2000]
-
-
-DONE = Declared(False, "", [], [], [])
-WAITS = DONE._replace(outdated=True, repeat=True)
-UNKNOWN = "UNKNOWN_MESSAGE"
-
-
-@pytest.mark.parametrize(
-    ("count", "answers", "forms", "levels"),
-    [
-        (1, ["NO_LEADER", "NO_LEADER", DONE], "RRR", ["WARNING", "INFO"]),
-        (1, ["PERMISSION_DENIED"], "R", ["ERROR"]),
-        (0, ["NO_LEADER", "PERMISSION_DENIED"], "RR", []),
-        # Feature level 1, then 2, then 3.
-        (1, [UNKNOWN, UNKNOWN, UNKNOWN, DONE, UNKNOWN, DONE], "RSRSRR", ["WARNING", "INFO"]),
-        (0, [UNKNOWN, UNKNOWN, UNKNOWN, DONE], "RSRR", []),
-        (1, [UNKNOWN, "ALREADY_EXISTS", UNKNOWN, DONE], "RSRR", ["ERROR", "INFO"]),
-        (0, [UNKNOWN, DONE._replace(dropped=["s"]), DONE], "RSR", ["WARNING", "INFO"]),
-        (1, [WAITS, WAITS, DONE._replace(warnings=["!"])], "RRR", ["WARNING", "WARNING", "INFO"]),
-    ],
-)
-async def test_a_worker_declares_until_the_cluster_has_decided(
-    count: int, answers: list[Any], forms: str, levels: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    log, lines, sent = logging.RootLogger(logging.INFO), BufferingHandler(10), []
-    log.addHandler(lines)
-    monkeypatch.setattr(declaration, "_log", log)
-    monkeypatch.setattr(declaration, "RETRY_SECS", 0)
-
-    async def send(command: Any) -> Declared:
-        answer = answers[len(sent)]
-        if type(command) is DeclareRelease:
-            # Version 0.2.0 would close the connection.
-            assert command.probe or answer != UNKNOWN
-            if command.probe and answer != UNKNOWN:
-                return DONE
-        sent.append({DeclareRelease: "R", DeclareSchedules: "S"}[type(command)])
-        if isinstance(answer, str):
-            raise taskq.RequestRefused(answer, "no")
-        return answer
-
-    command = DeclareRelease("shop", [PutSchedule("s", "q")] * count)
-    await declaration.declare(send, command, time.monotonic())
-    assert ("".join(sent), [line.levelname for line in lines.buffer]) == (forms, levels)

@@ -13,7 +13,6 @@ from taskq.worker.metering import METERED_WAIT_SECS, WINDOW_MAX, Metering
 PLAIN, IN_LANE = SimpleNamespace(headers={}), SimpleNamespace(headers={LANE_HEADER: "a"}, token=2)
 
 
-@pytest.mark.parametrize("can_return", [True, False])
 @pytest.mark.parametrize(
     ("runs", "ahead"),
     [
@@ -25,14 +24,13 @@ PLAIN, IN_LANE = SimpleNamespace(headers={}), SimpleNamespace(headers={LANE_HEAD
         (([(IN_LANE, 0.1)] + [(IN_LANE, 0.0001)] * 50) * 10, 0),
     ],
 )
-def test_only_plain_or_steadily_short_tasks_are_claimed_ahead(runs, ahead, can_return):
+def test_only_plain_or_steadily_short_tasks_are_claimed_ahead(runs, ahead):
     pace = Pace(4, None)
     metering = Metering(pace, expected=True)
-    metering.can_return = can_return
     for task, secs in runs:
         metering.ended(1, secs)
         metering.claimed([task])
-    assert pace.ahead_max == (ahead if can_return else 0)
+    assert pace.ahead_max == ahead
 
 
 @pytest.mark.parametrize(("run_secs", "stall_secs"), [(0.0001, METERED_WAIT_SECS + 0.001), (1, 1)])
@@ -43,7 +41,6 @@ def test_the_time_of_a_stall_counts_as_waiting(run_secs, stall_secs, monkeypatch
     sleep = types.coroutine(lambda secs: (yield secs))
     monkeypatch.setattr("taskq.worker.metering.real_sleep_async", sleep)
     metering = Metering(Pace(4, None), expected=True)
-    metering.can_return = True
     for _ in range(500):
         metering.ended(1, run_secs)
         metering.claimed([IN_LANE])

@@ -37,11 +37,8 @@ def test_an_extension_is_cancelled_while_its_answer_arrives(monkeypatch, is_earl
         assert extension.result(timeout=0) == 500
 
 
-@pytest.mark.parametrize(
-    ("last_fields", "keeps_result"),
-    [pytest.param([], True, id="0.5.0"), ([None], True), ([True], True), ([False], False)],
-)
-def test_a_task_runs_whether_or_not_its_message_has_keep_result(last_fields, keeps_result) -> None:
+@pytest.mark.parametrize(("option", "keeps_result"), [(None, True), (True, True), (False, False)])
+def test_a_task_keeps_its_result_unless_its_message_says_otherwise(option, keeps_result) -> None:
     parent = Mock()
     workload = Mock()
     run_function = workload.clean.new.return_value.run
@@ -51,7 +48,7 @@ def test_a_task_runs_whether_or_not_its_message_has_keep_result(last_fields, kee
     retries_left = 3
     fields = [token, bytes(16), "mail", "send", 1, {}, b"{}", None, retries_left]
 
-    process._run_one([*fields, *last_fields])
+    process._run_one([*fields, option])
 
     _, context, _, _ = run_function.call_args.args
     assert context.retries_left == retries_left

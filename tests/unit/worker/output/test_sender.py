@@ -137,7 +137,6 @@ async def test_a_write_is_repeated_unchanged(monkeypatch: pytest.MonkeyPatch, ca
     cluster = Cluster()
     for token in 1, 2, 3:
         cluster.sender.add(token, PIECE, "", b"a")
-    await cluster.answer(ErrorCode.WRONG_STATE)
     first = await cluster.answer(OutcomeUnknown())
     for token in 1, 2, 3:
         cluster.sender.put(token, PIECE, "", b"b")
@@ -158,7 +157,6 @@ async def test_large_backlogs_take_turns_and_stop_claims() -> None:
             cluster.sender.add(token, PIECE, "", LARGE)
         cluster.sender.end(token)
     assert cluster.sender.is_behind()
-    await cluster.answer(ErrorCode.WRONG_STATE)
     commands = [await cluster.answer() for _ in range(3)]
     assert all(sum(map(weight_of, writes)) <= COMMAND_WEIGHT_MAX for writes in commands)
     assert [write.token for writes in commands for write in writes][:10] == [*range(10)]
@@ -166,17 +164,15 @@ async def test_large_backlogs_take_turns_and_stop_claims() -> None:
     assert not cluster.sender.is_behind()
 
 
-async def test_an_earlier_version_gets_no_long_list(caplog: Any) -> None:
+async def test_refused_output_is_discarded_with_one_warning(caplog: Any) -> None:
     cluster = Cluster()
-    for tokens in range(100), range(100, 200):
+    for tokens in range(3), range(3, 6):
         for token in tokens:
-            for _ in range(100):
-                cluster.sender.add(token, PIECE, "", b"a")
+            cluster.sender.add(token, PIECE, "", b"a")
         ends = [cluster.sender.end(token) for token in tokens]
-        (write,) = await cluster.answer(RequestRefused(ErrorCode.UNKNOWN_MESSAGE, "no"))
-        assert write.parts == []
+        await cluster.answer(RequestRefused(ErrorCode.UNKNOWN_MESSAGE, "upgrade the cluster"))
         await asyncio.gather(*ends)
-    assert caplog.text.count("feature level 3") == 1
+    assert caplog.text.count("upgrade the cluster") == 1
 
 
 async def test_a_run_that_does_not_write_waits_for_nothing() -> None:
