@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from taskq.functions.context import state_of
 from taskq.functions.failure import describe, first_line, whole_summary
 from taskq.functions.function import Ended
+from taskq.levels import LEVEL_FLOOR
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     GRAPH_NAME,
@@ -115,8 +116,8 @@ class Replay(Host):
         super().__init__(self._send)
         # A worker that lacks a task's encryption key releases the task to other workers, and fails
         # it only after many releases. Pretend that this limit is reached, so that the check sees
-        # the failure at once.
-        self._page = page._replace(unknown_releases=UNKNOWN_RELEASES_MAX)
+        # the failure at once. The copied steps have no feature level, which would postpone the run.
+        self._page = page._replace(unknown_releases=UNKNOWN_RELEASES_MAX, level=LEVEL_FLOOR)
         self._last_number = page.last  # the number of the latest event
         # In a second replay, new steps get the results of these stored steps.
         self.stand_ins = stand_ins
@@ -271,10 +272,6 @@ class _CheckedRun(Run):
     def clock_lag_secs(self) -> float:
         # No other task runs in this process, so the clock may get ahead instead of waiting.
         return 0.0
-
-    def lacks(self, level: int) -> bool:
-        # The copied steps do not say which features the cluster supports, so assume all of them.
-        return False
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         if self.is_alone:

@@ -22,6 +22,7 @@ from taskq.client.runtime.current_run import current_workflow
 from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Ended, FunctionCall, PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
+from taskq.levels import LEVEL_FLOOR
 from taskq.limits import CONTENT_SIZE_MAX
 from taskq.messages.steps import (
     SEPARATOR,
@@ -145,7 +146,9 @@ class DirectRun(Run):
             size=0,
             hidden=False,
             wall_ms=0,
+            level=LEVEL_FLOOR,
             repeats_names=True,
+            life=1,
             result_size_max=CONTENT_SIZE_MAX,
             payload_size_max=CONTENT_SIZE_MAX,
         )

@@ -79,7 +79,7 @@ class Host:
         # The cache of workflows' stored steps.
         self.histories = Histories()
         # The cluster's feature level, which says which features all nodes support. It arrives with
-        # every read of a workflow's steps (see `learn`).
+        # every read of a workflow's steps (see `learn`), and is 0 before the first.
         self.level = 0
         # The cluster's size limits, from the same reply. A limit below `VALUE_SIZE_MAX` is recorded
         # as `VALUE_SIZE_MAX`, so only the cluster enforces such a low limit.

@@ -20,7 +20,7 @@ async def read_values(
     - `omitted_as`: a placeholder to return for each omitted value. If this is None, the omitted
       values are fetched with one query each.
 
-    The list is empty if the task no longer exists, or if the cluster is too old to have values.
+    The list is empty if the task no longer exists.
     """
     try:
         page = await ask(query)
@@ -33,7 +33,7 @@ async def read_values(
                 values.append(NamedValue(name, version=0, value=omitted_as))
         return sorted(values, key=lambda value: value.name)
     except RequestRefused as error:
-        if error.code not in (ErrorCode.UNKNOWN_MESSAGE, ErrorCode.NOT_FOUND):
+        if error.code != ErrorCode.NOT_FOUND:
             raise
         return []
 

@@ -1,112 +1,89 @@
-"""The clients and workers of the released versions beside a suspended workflow."""
+"""Workflows beside the workers and nodes of the previous release."""
 
+from contextlib import closing
 from pathlib import Path
-from uuid import UUID
 
 import pytest
 
-from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import environment
-from taskq.client.identifier import new_task_id
-from taskq.commands import UpgradeCluster
-from taskq.errors import QueueFull, RequestRefused
-from taskq.messages.flow import NewTask
-from taskq.messages.steps import Child, Wait
+import taskq
+from chaos.live.node import LiveNode
+from taskq.commands import GetCluster, UpgradeCluster
+from taskq.levels import LEVEL_FLOOR
+from tests.formats.archives import unpack_archive
 from tests.integration.app.lab import Lab
-from tests.integration.config import live_node
-from tests.nodes import serving_node
+from tests.integration.app.test_released_workers import (
+    RELEASE,
+    environment_of_previous_release,
+)
+from tests.nodes import bring_up
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
+FORMATS = Path(__file__).parents[2] / "formats"
 APP = """
-assert not hasattr(taskq.Client, "steps"), "the released version"
 app = taskq.App(queue=os.environ["Q"])
 
-@app.task(name="double")
-def double(number):
-    return 2 * number
+@app.periodic(every=3600)
+@app.task(name="tidy")
+def tidy():
+    return "tidy"
 
-@app.task(name="order")
+@app.workflow(name="releases")
+def releases():
+    first = taskq.step("first", lambda: release)
+    taskq.Signal("go").wait()
+    return [first, taskq.step("second", lambda: release)]
+
+@app.workflow(name="order")
 def order():
-    open("ran", "w").close()
-"""
-CLIENT = """
-import sys
-assert not hasattr(taskq.Client, "steps"), "the released version"
-client, task_id = taskq.Client(), sys.argv[1]
-(listed,) = client.tasks(queue=os.environ["Q"], state="scheduled")
-status = client.status(task_id)
-assert (str(listed.id), listed.due_at, status.finished) == (task_id, None, False)
-assert [one.scheduled for one in client.queues() if one.name == os.environ["Q"]] == [1]
-assert client.stats().states["scheduled"] >= 1
-print(status.waits.text if getattr(status, "waits", None) else status.state.name)
-try:
-    client.result(task_id, timeout=0.05)
-except TimeoutError:
-    print("still running")
-print(client.cancel(task_id).requested, flush=True)
-try:
-    client.result(task_id, timeout=60)
-except taskq.TaskCancelled:
-    print("cancelled")
+    open("begun", "w").close()
+    return [taskq.step("mail", str, user) for user in "ab"]
 """
 
 
-def environment_of(version: str, folder: Path) -> dict[str, str]:
-    try:
-        return environment(RELEASES[version].unpack(folder / "released"))
-    except NoHistory as error:
-        pytest.skip(str(error))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("version", "said"), [("0.1.0", "SCHEDULED"), ("0.2.0", "It waits: suspended.")]
-)
-def test_clients_see_it_and_workers_give_it_back(
-    tmp_path: Path, lab: Lab, version: str, said: str
+@pytest.mark.parametrize("previous_begins", [True, False])
+def test_workers_of_both_releases_continue_each_others_workflows(
+    tmp_path: Path, lab: Lab, previous_begins: bool
 ) -> None:
-    released = environment_of(version, tmp_path)
-    lab.write(old=APP, old_client=CLIENT)
-    client, session = lab.client, lab.client.worker()
+    workers = [
+        ("previous", environment_of_previous_release(tmp_path)),
+        ("present", {}),
+    ]
+    if not previous_begins:
+        workers.reverse()
+    releases, environments = zip(*workers, strict=True)
+    lab.write(shop=RELEASE + APP)
+    handle = lab.submit("releases")
+    first_worker = lab.work("shop:app", "--executor=thread", **environments[0])
+    until(lambda: handle.status().suspended, within_secs=30, seen=lab.log)
+    first_worker.terminate()
+    assert first_worker.wait(30) == 0
 
-    order = lab.submit("order")
-    (run,) = session.claim([lab.queue])
-    payload = client.status(lab.submit("double", 21, delay=3_600).id).payload
-    client.purge_queue(lab.queue)
-    child = Child("double", NewTask(new_task_id(), lab.queue, "double", payload))
-    client.call(Wait(run.task_id, run.token, 1, 1, children=[child]))
-    worker = lab.work("old:app", "--executor=thread", **released)
-    until(lambda: client.status(order.id).waits.code == "unknown_name")
-    worker.terminate()
-    assert worker.wait(30) == 0
-    (step,) = client.steps.read(order.id).steps
-    assert (step.outcome, step.child_id) == ("ok", UUID(bytes=child.task.id))
-    assert step.value == client.result(step.child_id)
-    assert not (tmp_path / "ran").exists()
-
-    (run,) = session.claim([lab.queue], wait=30)
-    client.call(Wait(run.task_id, run.token, 0, 1))
-    program = lab.start("old_client.py", str(order.id), **released)
-    until(lambda: program.poll() is not None or "True" in lab.log())
-    for run in session.claim([lab.queue]):
-        client.call(Wait(run.task_id, run.token, 0, 2, cancelled=True))
-    assert program.wait(30) == 0, lab.log()
-    assert lab.log().splitlines() == [said, "still running", "True", "cancelled"]
-    session.deregister()
+    taskq.Signal("go").send(handle)
+    lab.work("shop:app", "--executor=thread", **environments[1])
+    assert handle.result(timeout=30) == list(releases)
 
 
-@pytest.mark.slow
-async def test_workflows_and_their_limits_come_with_the_upgrade(tmp_path: Path) -> None:
-    with serving_node(tmp_path / "node", environment=environment_of("0.2.0", tmp_path)) as old:
-        old.kill()
-    given = {"broker.suspended_max": 1, "persistence.data_dir": old.folder}
-    async with live_node.running(tmp_path, given) as node:
-        client = node.client
-        await client.submit("q", name="flow")
-        (run,) = await node.worker().claim(["q"])
-        with pytest.raises(RequestRefused, match="taskq cluster upgrade"):
-            await client.call(Wait(run.task_id, run.token, 0, 1))
-        await client.call(UpgradeCluster())
-        await client.call(Wait(run.task_id, run.token, 0, 1))
-        with pytest.raises(QueueFull, match="suspended_max"):
-            await client.submit("q", name="flow")
+def test_a_worker_waits_for_the_upgrade_of_a_cluster_below_the_floor(tmp_path: Path) -> None:
+    released = environment_of_previous_release(tmp_path)
+    node = LiveNode(tmp_path / "node", {"raft.node_id": "one"}, environment=released)
+    # The previous release serves a folder of the first version at that version's feature level.
+    unpack_archive(FORMATS / "0.1.0" / "one.tar.gz", node.home)
+    (node.home / "one").rename(node.folder)
+    with node:
+        bring_up(node)
+        with closing(Lab(tmp_path, node.url)) as lab:
+            assert lab.client.call(GetCluster()).level < LEVEL_FLOOR
+            lab.write(shop=RELEASE + APP)
+            lab.work("shop:app", "--concurrency=1")
+            order = lab.submit("order")
+            assert lab.result("tidy") == "tidy"
+            until(lambda: lab.log().count("taskq cluster upgrade") == 2, seen=lab.log)
+            until(lambda: order.status().state is taskq.TaskState.SCHEDULED)
+            assert not (tmp_path / "begun").exists()
+
+            lab.client.call(UpgradeCluster())
+            assert order.result(timeout=30) == ["a", "b"]
+            until(lambda: "Schedules: tidy" in lab.log(), within_secs=30)
+            assert "Traceback" not in lab.log()

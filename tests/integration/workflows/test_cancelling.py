@@ -12,7 +12,6 @@ import anyio
 import pytest
 
 import taskq
-from taskq.testing import Broker
 from taskq.workflows.coroutines import lookout, undoing
 from tests.integration.workflows.conftest import error_of, state_of
 
@@ -247,45 +246,6 @@ def test_a_fallback_that_is_awaited_later_ships_or_refunds(
     broker.advance(60)
     work()
     assert [state_of(handle), *effects] == outcome.split()
-
-
-def test_a_cluster_that_shields_no_children_still_runs_the_undo(monkeypatch, effects):
-    monkeypatch.setattr("taskq.testing.engine.LEVEL_MAX", 3)
-    with Broker() as broker, taskq.App(broker.url) as app:
-        job = app.task(name="job")(lambda text: effects.append(text))  # noqa: PLW0108
-
-        @app.workflow(max_retries=0)
-        def order():
-            try:
-                with taskq.shield():
-                    job.options(step="ship", delay=60).submit("ship").result()
-            except taskq.TaskCancelled, taskq.CancelRequested:
-                job.submit("refund").result()
-                raise
-
-        handle = cancel_while_suspended(order, lambda: broker.run(app))
-        assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
-
-
-def test_a_cluster_that_shields_no_children_gets_a_refund_at_once(monkeypatch, effects):
-    monkeypatch.setattr("taskq.testing.engine.LEVEL_MAX", 3)
-    with Broker() as broker, taskq.App(broker.url) as app:
-        refund = app.task(name="refund")(lambda: None)
-
-        @app.workflow
-        async def order():
-            has_failed = asyncio.Event()
-            pack = asyncio.create_task(taskq.step_async("pack", has_failed.wait))
-            try:
-                await asyncio.gather(pack, taskq.step_async("label", fail_after, 0))
-            except taskq.StepFailed:
-                has_failed.set()
-                await refund.submit_async()
-                effects.append(pack.done())
-
-        order.submit(), order.submit()
-        broker.run(app)
-        assert effects == [False, False]
 
 
 @pytest.mark.parametrize("caught", [TimeoutError, Exception])

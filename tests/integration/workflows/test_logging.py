@@ -71,7 +71,7 @@ def test_branches_log_once(app, broker, work, lines):
             branch("step", taskq.step_async("pay", int)),
         )
 
-    handles = [flow.submit(), flow.submit()]  # only the first reads the feature level
+    handles = [flow.submit(), flow.submit()]  # only the first reads its steps
     work()
     broker.advance(61)
     work()

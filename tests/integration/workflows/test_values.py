@@ -9,9 +9,8 @@ import taskq
 from taskq.client.core import finish
 from taskq.limits import CONTENT_SIZE_DEFAULT
 from taskq.messages import sealed
-from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
+from taskq.messages.output import ReadValues
 from taskq.messages.steps import VALUE_SIZE_MAX
-from taskq.testing import Broker
 from taskq.workflows.shown.values import read_values
 from tests.integration.workflows.conftest import error_of
 
@@ -174,21 +173,3 @@ def test_large_values_are_read_by_name(app, broker):
     question = ReadValues(handle.id.bytes)
     assert len(finish(read_values(ask, question))[0].value) == VALUE_SIZE_MAX
     assert finish(read_values(ask, question, omitted_as=b"large"))[0].value == b"large"
-
-
-def test_level_4_keeps_the_lower_limit(monkeypatch):
-    monkeypatch.setattr("taskq.testing.engine.LEVEL_MAX", 4)
-
-    def publish():
-        stage.set("x" * 70_000)
-
-    with Broker() as broker, taskq.App(broker.url) as app:
-        task = app.task(name="task", max_retries=0)(publish)
-        flow = app.workflow(name="flow")(lambda: [taskq.step("first", int), publish()])
-        handles = [task.submit(), flow.submit(), flow.submit()]
-        broker.run(app)
-        for handle in handles:
-            assert "has 70,002 bytes, and may have 65,491" in error_of(handle)
-        write = ValueWrite(bytes(16), 1, 1, values=[NewValue("stage", bytes(70_000))])
-        with pytest.raises(taskq.RequestRefused, match="below feature level 5"):
-            app.client.call(WriteValues([write]))

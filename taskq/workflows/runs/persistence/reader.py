@@ -8,9 +8,7 @@ This module does no I/O. `exchange.py` decides when its requests are sent.
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from taskq.levels import (
-    DECLARED_UNDOS,
-)
+from taskq.levels import LEVEL_FLOOR
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     LoadSteps,
@@ -19,6 +17,7 @@ from taskq.messages.steps import (
     StepsStored,
 )
 from taskq.telemetry.points import waited
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 from taskq.workflows.runs.persistence.suspension import Suspension
 
 if TYPE_CHECKING:
@@ -42,7 +41,7 @@ class StepReader:
         self._run = run
 
         # Whether the run must read its steps.
-        self.wants_read = has_begun or _needs_feature_level(run)
+        self.wants_read = has_begun or _reads_without_steps(run)
         # Whether the cluster has results that the run has not read.
         self.is_behind = False
         # The first page of the last complete read, without its steps. None before the first read.
@@ -170,6 +169,11 @@ class StepReader:
         first = pages[0]._replace(steps=[])
         self.page = first
         self._run.host.learn(first)
+        if first.level < LEVEL_FLOOR:
+            self._run.postpone(
+                f"Workflows need feature level {LEVEL_FLOOR}, and the cluster is at level "
+                f"{first.level}: {RAISE_LEVEL_ADVICE}."
+            )
         if not self._run.history.add(pages):  # The cached steps were invalid, so read them all.
             self.wants_read = True
             return
@@ -185,16 +189,13 @@ class StepReader:
         self._last_reply_at = self._run.host.clock()
 
 
-def _needs_feature_level(run: Run) -> bool:
-    """Returns whether a task without steps must still read, to learn the feature level."""
-    # The level decides whether a restart may encrypt a task that was submitted unencrypted.
+def _reads_without_steps(run: Run) -> bool:
+    """Returns whether a task that has no steps must still read before its function is called."""
+    if run.is_direct:  # A local call has no cluster to ask.
+        return False
+    # A restart encrypts a task that was submitted unencrypted, unless the task has a parent.
     if run.codec.encryption is not None and run.codec.key is None:
         return True
-    # A task that keeps its log lines needs `StepPage.passed` to recognize repeated lines. The level
-    # decides whether that value can be stored.
-    if run.state.log_level > 0:
-        return True
-    # `taskq.undo` and repeated step names depend on the level, and cannot wait for a read. A level
-    # never decreases, so the read is skipped once the process has seen a sufficient level.
-    # A direct run is a local call, and has no cluster to ask.
-    return run.host.level < DECLARED_UNDOS and not run.is_direct
+    # No workflow runs below the floor. A level never decreases, so one read shows the process that
+    # the cluster has reached it.
+    return run.host.level < LEVEL_FLOOR

@@ -93,7 +93,7 @@ def payload_size_max(run: Run, size: int) -> int:
 
 
 def read_limits(host: Host, task: TaskContext) -> object:
-    """Asks the cluster for its limits and its feature level, and updates the host.
+    """Asks the cluster for its limits, and updates the host.
 
     Blocks until the request is answered. Returns the reply or the exception.
     """
