@@ -88,6 +88,10 @@ class DirectRun(Run):
             waits = f"{self.context.name} waits for {waitables[0].note(self)}"
             self.fail(RuntimeError(f"{waits}, which a direct call cannot get; submit it instead"))
 
+    def postpone(self, reason: str) -> None:
+        """Fails the run, because nothing would try a direct call again."""
+        self.fail(RuntimeError(reason))
+
     def run_undos(self) -> None:
         """Runs the compensation tasks that are due after the workflow's function has ended."""
         with _outside_workflow():

@@ -25,4 +25,5 @@ of timers or the end of a call in a thread. Begin with `conductor.py`, which exp
     pauses           records the waits that a replay cannot repeat
     lookout          polls for results while a run cannot be suspended
     awaiting         finds out what an asyncio task is waiting for
+    internals        checks the private names of asyncio and anyio that `awaiting` relies on
 """
