@@ -9,14 +9,14 @@ from taskq.results import TaskDetails
 from taskq.workflows.shown.redrives import may_need_advice, read_advice, read_work
 
 
-async def advice(asker: Asker, details: TaskDetails, level: int) -> dict[str, object] | None:
+async def advice(asker: Asker, details: TaskDetails) -> dict[str, object] | None:
     """Returns the choices for a workflow that needs more than a plain redrive, or None."""
     status = task_details(details)
     if not (status.has_steps and may_need_advice(status)):
         return None
     # The attempt and the time of its end identify one death of the task.
     cache_key = "redrives", status.id, status.attempt, status.ended_at
-    found = await asker.cached(cache_key, partial(read_advice, asker.ask, status, level))
+    found = await asker.cached(cache_key, partial(read_advice, asker.ask, status))
     if found is None:
         return None
     choices = [choice._asdict() | {"task_id": str(choice.task_id)} for choice in found.choices]

@@ -135,7 +135,7 @@ async def task(asker: Asker, survey: Survey, params: Params) -> dict[str, object
     return {
         "task": document,
         "workflow": steps,
-        "redrives": await advice(asker, details, survey.status.level),
+        "redrives": await advice(asker, details),
         "function": shown_function(function) if function else None,
         "again": await again_form(function, details) if function else None,
         "now": details.wall_ms,

@@ -15,7 +15,6 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.client.core import finish, thread_core
 from taskq.client.views import TaskStatus
-from taskq.commands import GetCluster
 from taskq.errors import RequestRefused
 from taskq.workflows.shown.redrives import Advice, RedriveChoice, may_need_advice, read_advice
 
@@ -34,13 +33,11 @@ def read_all(client: Client, workflows: Sequence[TaskStatus]) -> dict[UUID, Advi
         count = count_text(_EXAMINED_COUNT_MAX)
         note(f"Only {count} of the workflows were examined for steps that a redrive must repeat.")
     found = {}
-    with suppress(RequestRefused):
-        level = client.call(GetCluster()).level
-        for status in candidates[:_EXAMINED_COUNT_MAX]:
-            with suppress(RequestRefused):
-                advice = finish(read_advice(thread_core(client).call, status, level))
-                if advice is not None:
-                    found[status.id] = advice
+    for status in candidates[:_EXAMINED_COUNT_MAX]:
+        with suppress(RequestRefused):
+            advice = finish(read_advice(thread_core(client).call, status))
+            if advice is not None:
+                found[status.id] = advice
     return found
 
 
