@@ -140,7 +140,7 @@ async def test_two_nodes_that_moved_learn_of_each_other_from_the_third(
 async def test_a_node_that_tells_nothing_is_found_where_it_connects_from(
     town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As one of version 0.2.0."""
+    """That is how a node learns that a member of version 0.2.0 is too old."""
     monkeypatch.setattr("cluster.replication.peers.network.FORMAT_OF_PLACES", 99)
     a, b = await town.start("a", peers=""), await town.start("b", peers="")
     a.network.set_peers({"b": f"b.test:{b.port}"})
