@@ -262,20 +262,6 @@ def thread_core(wrapper: Any) -> Any:
     return for_caller(wrapper.core, Caller.THREAD)
 
 
-def through_call(client: Any) -> Any:
-    """Returns a core like `thread_core`, whose requests go through `Client.call`.
-
-    This exists for compatibility. In released versions, some methods send their requests through
-    `Client.call`, which users may have overridden. Do not use this for further methods. A user's
-    `call` may already use such a method, and the two would then call each other forever.
-    """
-
-    async def call(command: object, timeout: Duration | None = None) -> Any:
-        return client.call(command, timeout)
-
-    return _copy(thread_core(client), call=call)
-
-
 def blocking[Owner, **P, Value](
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
 ) -> Callable[Concatenate[Any, P], Value]:

@@ -144,7 +144,7 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         "tasks": {"action": "delete", "task_ids": [task_id], "state": "dead", "as_of": 1},
         "stop_worker": {"worker_id": worker_id},
         **dict.fromkeys(("pause", "resume"), of_queue),
-        **dict.fromkeys(("cancel", "redrive", "delete"), of_task),
+        "cancel": of_task,
         "signal": {**of_task, "name": "approved", "key": "click"},
         "run_again": {**of_task, "kwargs": "{}", "key": "click"},
         "redrive_from": {"task_id": task_id},

@@ -35,7 +35,7 @@ from taskq.cli.tasks.task import with_cause
 from taskq.cli.tasks.task_id import TASK_ID, resolve_id
 from taskq.cli.terminal.output import note, print_answer, print_json, write_bytes
 from taskq.client import Client
-from taskq.client.core import finish, thread_core, through_call
+from taskq.client.core import finish, thread_core
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
@@ -201,7 +201,7 @@ def _check_type(client: Client, signal: Deliver, id_argument: str) -> None:
     )
     # `finish` runs the coroutine `find_function` without an event loop. That works because
     # `send_query` blocks until the reply arrives, instead of suspending the coroutine.
-    send_query = through_call(client).call
+    send_query = thread_core(client).call
     function = finish(find_function(send_query, receiver.queue, receiver.name))
     if function is None or signal.name not in function.signals:
         note(f"The value is not checked: {receiver.name} has published no type for {signal.name}.")
