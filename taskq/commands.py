@@ -146,7 +146,6 @@ class Withdraw(NamedTuple):
     """Cancels a waiting request on this connection.
 
     The cancelled request is refused with DEADLINE_EXCEEDED, unless its reply is already on the way.
-    Version 0.2.0 does not support `Withdraw`.
     """
 
     request_id: Annotated[Number, "id of a request with `wait_ms`"]
@@ -418,7 +417,7 @@ class ListTasks(NamedTuple):
     after: Cursor = None
     limit: ListLimit = 100
     stale: Stale = False
-    name: Annotated[MaybeName, "only tasks of this name; version 0.1.0 refuses it"] = None
+    name: Annotated[MaybeName, "only tasks of this name"] = None
     newest: Annotated[Flag, "true: greatest ids first; for UUIDv7 these are the newest"] = False
 
 
@@ -527,7 +526,7 @@ class CreateQueue(NamedTuple):
 @route("PUT /v1/queues/{queue}", "Create a queue, or change its caps")
 @message(0x57, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=4, scope=By.QUEUE, weight=1)
 class PutQueue(NamedTuple):
-    """Creates a queue, or changes its caps on waiting tasks. It needs feature level 4.
+    """Creates a queue, or changes its caps on waiting tasks.
 
     A submit that would exceed a cap is refused with `QUEUE_FULL`. An attempt to change `ageing_ms`
     or `lease_ms` of an existing queue is refused with `ALREADY_EXISTS`.
@@ -541,7 +540,7 @@ class PutQueue(NamedTuple):
 
 
 def plainest(command: PutQueue) -> CreateQueue | PutQueue:
-    """Converts a command that sets no caps to `CreateQueue`, which older clusters also support."""
+    """Converts a command without caps to `CreateQueue`, which also compares default settings."""
     if command.max_waiting is None and command.lane_max_waiting is None:
         return CreateQueue(command.queue, command.ageing_ms, command.lease_ms)
     return command
@@ -713,7 +712,7 @@ class RemoveMember(NamedTuple):
     grace_ms: Annotated[
         int,
         Duration(0, 60_000),
-        "how long the removed node still forwards requests; version 0.2.0 refuses it",
+        "how long the removed node still forwards requests",
     ] = 0
 
 

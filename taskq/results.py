@@ -615,7 +615,7 @@ class MemberView(NamedTuple):
     level_min: Annotated[MaybeCount, "lowest feature level that it can run"] = None
     level_max: Annotated[MaybeCount, "highest feature level that it can run"] = None
     condition: Annotated[Word, "its problem as a code, one of `Condition`; empty: none"] = ""
-    build: Annotated[Word, "compiled or pure; empty: unknown, as for version 0.2.0"] = ""
+    build: Annotated[Word, "compiled or pure; empty: unknown"] = ""
     behind_ms: Annotated[
         int | None, Maybe(Duration(0, U63)), "age of the oldest entry that it has yet to apply"
     ] = None

@@ -115,7 +115,7 @@ _WAIT_MEANINGS = {
 
 _TASK_ID = bytes.fromhex("0197f0a1b2c37d4e8f90a1b2c3d4e5f6")
 _HELLO_REPLY = HelloReply(
-    1, "c1", "node1", "node1", 3, [["node1", "10.0.0.1:6379"]], "0.2.0",
+    1, "c1", "node1", "node1", 3, [["node1", "10.0.0.1:6379"]], "0.6.0",
     30_000, FRAME_SIZE_MAX, MIB, MIB, 10, 1_000,
 )  # fmt: skip
 

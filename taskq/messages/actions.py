@@ -256,7 +256,7 @@ class TaskNamePage(NamedTuple):
 @route("GET /v1/names", "List task names with their counts and run times")
 @message(0x0C, Sort.READ, role=Role.PRODUCER, reply=TaskNamePage, scope=By.QUEUE, listing=True)
 class ListTaskNames(NamedTuple):
-    """Lists task names with their counts, failures and run times. Requires feature level 3."""
+    """Lists task names with their counts, failures and run times."""
 
     queue: MaybeQueue = None
     after: NameCursor = None

@@ -11,7 +11,6 @@ from typing import Annotated, NamedTuple
 
 from taskq.commands import ListLimit, MaybeQueue, Stale
 from taskq.fields import Bytes, Content, ListOf, Maybe, Position, Record, Text
-from taskq.levels import CATALOGUE
 from taskq.limits import BATCH_COUNT_MAX, KIB, MIB, TASK_NAME_SIZE_MAX
 from taskq.messages.schedules import (
     MODULE_NAME_SIZE_MAX,
@@ -77,7 +76,7 @@ class Published(NamedTuple):
     Sort.COMMAND,
     role=Role.WORKER,
     reply=Published,
-    since=CATALOGUE,
+    since=4,
     scope=By.WORKER,
     # The cost in the worst case: `BATCH_COUNT_MAX` functions are added, and as many are removed.
     weight=lambda command: 2 * BATCH_COUNT_MAX if command.functions else 1,
@@ -155,7 +154,7 @@ class GetFunction(NamedTuple):
     Sort.COMMAND,
     role=Role.ADMIN,
     reply=Done,
-    since=CATALOGUE,
+    since=4,
     scope=By.QUEUE,
     weight=BATCH_COUNT_MAX,
 )

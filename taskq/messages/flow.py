@@ -147,16 +147,15 @@ class Enqueue(NamedTuple):
     a task" in `docs/reference/api/` describes the terms. Three further terms control the submission
     itself.
 
-    `submitted_by` (feature level 3) lists the tokens of the submitting run, such as `7,9-12`. The
-    new task is never treated as a duplicate of that run's own task.
+    `submitted_by` lists the tokens of the submitting run, such as `7,9-12`. The new task is never
+    treated as a duplicate of that run's own task.
 
-    `fingerprint` (feature level 3) is a hash of the request, in 32 hex digits. The task's id is
-    then derived from `id` and the queue. A retry with another fingerprint is refused with
-    `ALREADY_EXISTS`.
+    `fingerprint` is a hash of the request, in 32 hex digits. The task's id is then derived from
+    `id` and the queue. A retry with another fingerprint is refused with `ALREADY_EXISTS`.
 
-    `past_caps` (feature level 4), if set to 1, exempts the task from the caps on waiting tasks in
-    its queue and lane. The API key must have permission to claim tasks. Also, the queue must hold
-    fewer than `queue_depth_threshold` / 2 tasks.
+    `past_caps`, if set to 1, exempts the task from the caps on waiting tasks in its queue and lane.
+    The API key must have permission to claim tasks. Also, the queue must hold fewer than
+    `queue_depth_threshold` / 2 tasks.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

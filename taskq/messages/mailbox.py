@@ -110,8 +110,8 @@ class DeliverFromRun(NamedTuple):
     addition, `Answer.task_id` is stored as `Step.child_id`. `Answer.step`, without the signal's
     name, is stored as `Step.child_name`.
 
-    From feature level 5 on, `start` may use `past_caps` to exceed the caps on waiting tasks. This
-    requires that the sender or one of its ancestors has the option `until_end`.
+    `start` may use `past_caps` to exceed the caps on waiting tasks. This requires that the sender
+    or one of its ancestors has the option `until_end`.
     """
 
     sender: Annotated[bytes, Id(), "id of the task that sends the signal"]

@@ -9,13 +9,13 @@ The string in an annotation describes the field in the generated references.
 
 from typing import Annotated, Final, NamedTuple
 
-from taskq import levels, limits
+from taskq import limits
 from taskq.commands import Lease, Number, Stale, Unanswered
 from taskq.fields import Id, ListOf, Maybe
 from taskq.registry import By, Role, Sort, message
 from taskq.results import NAME, Claimed, TaskId, WorkerId
 
-# The maximum number of tasks in one query. Older nodes close the connection if a list is longer.
+# The maximum number of tasks in one query.
 AWAITED_COUNT_MAX: Final = 64
 
 ServedQueues = Annotated[
@@ -36,7 +36,7 @@ class NeededTask(NamedTuple):
     reply=NeededTask,
     scope=By.QUEUES,
     listing=True,
-    since=levels.CLAIMS_BY_ID,
+    since=5,
 )
 class FindNeededTask(NamedTuple):
     """Finds a task in `queues` that can start now, and that an awaited task depends on.
@@ -59,7 +59,7 @@ class FindNeededTask(NamedTuple):
     role=Role.WORKER,
     reply=Claimed,
     scope=By.QUEUES,
-    since=levels.CLAIMS_BY_ID,
+    since=5,
     weight=1,
 )
 class ClaimById(NamedTuple):

@@ -15,9 +15,8 @@ can detect such a change.
 from enum import StrEnum
 from typing import Annotated, Any, Final, NamedTuple
 
-from taskq import levels, limits
+from taskq import limits
 from taskq.commands import Number, Stale, Wait
-from taskq.errors import ErrorCode, refuse
 from taskq.fields import Content, Int, ListOf, Maybe, Record, Text
 from taskq.messages.steps import NAME_SIZE_MAX, MaybeName
 from taskq.registry import By, Role, Sort, Way, message, route
@@ -38,9 +37,6 @@ from taskq.results import (
 
 # The feature level (version of the cluster's rules) that introduced output and logs.
 LEVEL: Final = 3
-# From this feature level on, a named value may be as large as the setting `result_size_max`. At
-# lower levels, the limit is `PIECE_SIZE_MAX`.
-LARGE_VALUES: Final = 5
 # The sizes of a task's two ring buffers, in bytes.
 OUTPUT_SIZE_MAX: Final = limits.MIB
 LOG_SIZE_MAX: Final = 256 * limits.KIB
@@ -280,7 +276,7 @@ class ReadLog(NamedTuple):
     role=Role.WORKER,
     reply=BatchReply,
     member=Done,
-    since=levels.VALUES,
+    since=4,
     scope=By.TASK,
     weight=_weight_of_all,
 )
@@ -290,9 +286,9 @@ class WriteValues(NamedTuple):
     The two commands share their `sequence` numbers. For the size limits, a value counts as its
     bytes plus 1 KiB. A task keeps the 32 most recently set names.
 
-    A value above 64 KiB requires feature level 5, and may have up to `result_size_max` bytes. The
-    largest such value in a write does not count towards the write's limit. Likewise, the largest in
-    the command does not count towards the command's limit.
+    A value may have up to `result_size_max` bytes. The largest value above 64 KiB in a write does
+    not count towards the write's limit. Likewise, the largest in the command does not count towards
+    the command's limit.
     """
 
     writes: Annotated[
@@ -300,18 +296,6 @@ class WriteValues(NamedTuple):
         ListOf(Record(ValueWrite), limits.BATCH_COUNT_MAX, 1),
         "the writes, in order",
     ]
-
-
-def has_large_value(command: WriteValues) -> bool:
-    """Returns whether a command requires the feature level `LARGE_VALUES`."""
-    return any(large_value_size(ValueWrite(*fields)) for fields in command.writes)
-
-
-# The reply to a command with a large value while the cluster is below `LARGE_VALUES`.
-VALUE_TOO_LARGE: Final = refuse(
-    ErrorCode.PAYLOAD_TOO_LARGE,
-    f"a value may have at most {PIECE_SIZE_MAX} bytes below feature level {LARGE_VALUES}",
-)
 
 
 class NamedValue(NamedTuple):
@@ -339,7 +323,7 @@ class ValuePage(NamedTuple):
 @route("GET /v1/tasks/{task_id}/values", "Read the values of a task")
 @message(0x66, Sort.READ, role=Role.PRODUCER, reply=ValuePage, scope=By.TASK)
 class ReadValues(NamedTuple):
-    """Returns the named values of a task. Requires feature level 4.
+    """Returns the named values of a task.
 
     The reply waits up to `wait_ms` until the values differ from `version` or the task has ended.
     """

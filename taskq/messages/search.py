@@ -220,7 +220,7 @@ class WaitPage(NamedTuple):
 
     waits: Annotated[list[WaitCount], ListOf(Record(WaitCount), limits.LIST_LIMIT_MAX)]
     after: Cursor
-    complete: Annotated[Flag, "false below feature level 4, and shortly after the upgrade to it"]
+    complete: Annotated[Flag, "false while older workflows are indexed after an upgrade"]
 
 
 @route("GET /v1/waits", "Count suspended workflows by what they wait for")

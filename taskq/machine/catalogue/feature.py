@@ -8,8 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterator
 
-from taskq import levels
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.errors import Refusal
 from taskq.limits import MIB
 from taskq.machine.catalogue.memory import COUNTS, DEFINITION, FAMILY, Catalogue, charge, full_name
 from taskq.machine.catalogue.publishing import delete_function, not_found, publish_functions
@@ -25,20 +24,13 @@ from taskq.messages.catalogue import (
     ListFunctions,
     PublishFunctions,
 )
-from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 # A page ends once its definitions total this many bytes.
 PAGE_SIZE_MAX = MIB // 2
-_TOO_EARLY = refuse(
-    ErrorCode.UNKNOWN_MESSAGE,
-    f"the catalogue needs feature level {levels.CATALOGUE}: {RAISE_LEVEL_ADVICE}",
-)
 
 
 def get_function(state: State, question: GetFunction, _: KeyScope | None) -> Function | Refusal:
     """Returns a function with its definition. May refuse with `NOT_FOUND`."""
-    if state.lacks(levels.CATALOGUE):
-        return _TOO_EARLY
     queue = question.queue
     name = question.name
     fields = state.memory(Catalogue).fields(DEFINITION, full_name(queue, name))
@@ -47,12 +39,8 @@ def get_function(state: State, question: GetFunction, _: KeyScope | None) -> Fun
     return Function(queue, name, *fields)
 
 
-def list_functions(
-    state: State, question: ListFunctions, scope: KeyScope | None
-) -> FunctionPage | Refusal:
+def list_functions(state: State, question: ListFunctions, scope: KeyScope | None) -> FunctionPage:
     """Returns a page of functions. The cursor is the full name of the page's last function."""
-    if state.lacks(levels.CATALOGUE):
-        return _TOO_EARLY
     catalogue = state.memory(Catalogue)
     size = 0
     functions: list[Function] = []

@@ -8,8 +8,7 @@ overwrite newer values. Each value therefore has an `order`: the point in the wo
 value was set. A replayed value is ignored if the stored value has a higher order.
 """
 
-from taskq import levels
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.errors import Refusal
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
@@ -25,7 +24,6 @@ from taskq.messages.output import (
     ReadValues,
     ValuePage,
 )
-from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 
 def set_value(state: State, task_id: bytes, head: OutputHead, new: NewValue) -> None:
@@ -70,12 +68,8 @@ def _delete(view: View, head: OutputHead, name: str) -> None:
 def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> ValuePage | Refusal:
     """Returns one value of a task, or all its values if the query has no name.
 
-    Refuses with `NOT_FOUND` if the task is unknown, and with `UNKNOWN_MESSAGE` if the cluster has
-    not been upgraded to support values. An empty answer would hide the need for that upgrade.
+    Refuses with `NOT_FOUND` if the task is unknown.
     """
-    if state.lacks(levels.VALUES):
-        text = f"values need feature level {levels.VALUES}: {RAISE_LEVEL_ADVICE}"
-        return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
     task = state.tasks.load(question.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
@@ -108,7 +102,7 @@ def awaited(state: State, question: ReadValues) -> list[bytes]:
     """
     task = state.tasks.load(question.task_id)
     # The states from COMPLETED on are final.
-    if task is None or task.state >= COMPLETED or state.lacks(levels.VALUES):
+    if task is None or task.state >= COMPLETED:
         return []
     version = _version(state.memory(Outputs).head_of(task), question.name)
     if version != question.version:

@@ -51,8 +51,6 @@ def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply
     writes = [ValueWrite(*fields) for fields in members]
     weights = [weight_of(write) for write in writes]
     large_sizes = [large_value_size(write) for write in writes]
-    if any(large_sizes) and state.lacks(output.LARGE_VALUES):
-        return output.VALUE_TOO_LARGE
     # A command, and each of its writes, may exceed its maximum weight by one large value.
     command_weight_max = output.COMMAND_WEIGHT_MAX + max(large_sizes, default=0)
     if sum(weights) > command_weight_max:

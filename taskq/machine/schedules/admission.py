@@ -23,7 +23,6 @@ from taskq.machine.schedules.programs import Declaration, load_app, puts_of, sch
 from taskq.messages.schedules import (
     BackfillSchedule,
     DeclareRelease,
-    DeclareSchedules,
     DeclareWorker,
     DeleteSchedule,
     GetSchedule,
@@ -45,7 +44,7 @@ _ScheduleRequest = (
     | TriggerSchedule
 )
 # The commands that must pass through `admitted`.
-WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease, DeclareWorker)
+WITH_TIMINGS = (PutSchedule, DeclareRelease, DeclareWorker)
 # Bounds the search for due times in one command, in the steps that `Effort` counts. It is enough
 # for 1,000 typical cron expressions. Any further schedules are only checked for their syntax.
 STEPS_MAX = 32_000

@@ -23,7 +23,7 @@ from taskq.messages import schedules
 
 _CHANGES = (schedules.DeleteSchedule, schedules.PauseSchedule, schedules.ResumeSchedule)
 _SUBMITS = (schedules.TriggerSchedule, schedules.BackfillSchedule)
-_DECLARATIONS = (schedules.DeclareSchedules, schedules.DeclareRelease, schedules.DeclareWorker)
+_DECLARATIONS = (schedules.DeclareRelease, schedules.DeclareWorker)
 
 
 class _ScheduleTally(Tally):

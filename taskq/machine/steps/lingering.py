@@ -11,7 +11,6 @@ Nothing here changes the stored state. `docs/internals/runs.md` lists all the ru
 
 from typing import Final
 
-from taskq import levels
 from taskq.machine.flow.lines.traffic import is_blocked
 from taskq.machine.live.state import State
 from taskq.machine.steps.memory import Workflows
@@ -31,7 +30,7 @@ def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]
 
     `yields_to` names the queues whose ready tasks need the run's slot.
     """
-    if not _has_signals_or_ended_children(head) or state.lacks(levels.RUNS_LINGER):
+    if not _has_signals_or_ended_children(head):
         return False
     # Do not linger if the workflow has a cancellation request, if earlier tasks still store some of
     # its signals (`backlog`), or if its worker is stopping.

@@ -23,7 +23,6 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.questions import tasks_ahead, why_waiting
@@ -54,17 +53,11 @@ _CHILDREN_AT_ONCE: Final = 16
 _READY_COUNT_MAX: Final = 250
 
 
-def find_needed_task(
-    state: State, query: FindNeededTask, scope: KeyScope | None
-) -> NeededTask | Refusal:
+def find_needed_task(state: State, query: FindNeededTask, scope: KeyScope | None) -> NeededTask:
     """Returns a task that can start, and on which one of the awaited tasks depends.
 
-    The search is depth-first, so that work in progress finishes before new work starts. The query
-    is refused with INVALID_REQUEST if the cluster does not support `ClaimById` yet.
+    The search is depth-first, so that work in progress finishes before new work starts.
     """
-    if state.lacks(levels.CLAIMS_BY_ID):
-        text = f"FindNeededTask needs feature level {levels.CLAIMS_BY_ID}"
-        return refuse(ErrorCode.INVALID_REQUEST, text)
     search = _Search(state, query.queues, scope)
     needed = search.needed_by(query.task_ids)
     # Try the receivers that owe answers next. They come second because finding them scans steps.

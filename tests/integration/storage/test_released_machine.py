@@ -47,21 +47,6 @@ each_version = pytest.mark.parametrize(
     ],
 )
 
-# Only queries and code outside the machine read these constants, so no log can show them. The
-# machine also reads LARGE_VALUES for a command that the leader refuses before it enters the log.
-READ_BY_NO_ENTRY = {
-    "CATALOGUE",
-    "CLAIMS_BY_ID",
-    "DEPLOY_REPORTS",
-    "ENTRY_FILES",
-    "LARGE_DEFAULTS",
-    "LARGE_VALUES",
-    "RUNS_LINGER",
-    "UNKNOWN_TASK_LIST",
-    "VALUES",
-    "VOLUMES",
-}
-
 
 class Released:
     """Gets the effects of logs from the code of releases. A log is a list of (entry, effects).
@@ -279,7 +264,7 @@ def lower_by_one(switch, monkeypatch):
 def test_every_switch_has_a_directed_log():
     """If this fails, add a log to `tests/formats/directed_logs/`."""
     reached = {switch for directed in LOGS for switch in directed.switches}
-    assert all_switches() - READ_BY_NO_ENTRY == reached
+    assert all_switches() == reached
 
 
 def all_switches():

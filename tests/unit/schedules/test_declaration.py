@@ -8,6 +8,7 @@ import pytest
 from cluster.server.access.scope import Scope, refusal_of
 from taskq.messages.schedules import (
     BackfillSchedule,
+    DeclareRelease,
     DeclareSchedules,
     DeleteSchedule,
     GetSchedule,
@@ -98,6 +99,8 @@ def test_a_limited_key_reaches_only_the_schedules_of_its_queues() -> None:
     leader.do(daily("m", "mail.out"))
 
     def refused(message: Any) -> str | None:
+        if type(message) is DeclareSchedules:  # It is no request, but begins like this one.
+            message = DeclareRelease(*message)
         refusal = refusal_of(scope, leader.machine, message)
         return refusal and refusal.code
 

@@ -11,7 +11,7 @@ from cluster.monitors.runner import Runner
 from cluster.replication.feature_level import too_early
 from taskq.errors import ErrorCode, refuse
 from taskq.machine.schedules.feature import SCHEDULES
-from taskq.messages.schedules import DeclareSchedules, GetSchedule, PutSchedule
+from taskq.messages.schedules import DeclareRelease, GetSchedule, PutSchedule
 from tests.unit.server.rig import Rig
 
 EACH_SECOND = PutSchedule("s", "q", every_ms=1000)
@@ -65,7 +65,7 @@ def test_nothing_fires_with_a_full_disk_or_doubtful_clocks(trouble: str, value: 
 )
 def test_invalid_schedules_are_refused(fields: Any, named: str) -> None:
     peer, put = Rig().peer(), EACH_SECOND._replace(**fields)
-    for command in (put, DeclareSchedules("shop", [put])):
+    for command in (put, DeclareRelease("shop", [put], modules=["shop"])):
         refusal = peer.ask(command)
         assert refusal.code == "INVALID_REQUEST"
         assert named in refusal.message

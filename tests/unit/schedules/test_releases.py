@@ -11,10 +11,9 @@ from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.versions import compare
 from taskq.messages.schedules import (
     DeclareRelease,
+    DeclareSchedules,
     PauseSchedule,
     PutSchedule,
-    older_form,
-    probe_of,
 )
 from tests.unit.schedules.leader import Leader
 
@@ -67,6 +66,11 @@ def test_versions_in_order(versions):
 )
 def test_versions_without_an_order(pair):
     assert compare(*pair.split(" ")) == 0
+
+
+def older_form(command: DeclareRelease) -> DeclareSchedules:
+    """Returns the declaration as it stands in a log of feature level 2."""
+    return DeclareSchedules._make(command[: len(DeclareSchedules._fields)])
 
 
 def code(fingerprint, names, *, tasks="xyz", queue="q", cron="@daily", home="shop", **more):
@@ -251,7 +255,7 @@ def test_a_limited_key_declares_only_for_its_queues(cluster):
 def test_a_probe_changes_nothing(cluster):
     cluster.start(code("1", "a"))
     before = cluster.view.values[b"Ushop"]
-    assert cluster.do(probe_of(code("2", "b"))).dropped == []
+    assert cluster.do(DeclareRelease(code("2", "b").app, [], probe=True)).dropped == []
     assert (cluster.names, cluster.view.values[b"Ushop"]) == ("a", before)
 
 

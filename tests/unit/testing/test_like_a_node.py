@@ -16,7 +16,7 @@ from taskq import commands
 from taskq.commands import TaskResult
 from taskq.errors import Refusal
 from taskq.messages.flow import Enqueue, NewTask
-from taskq.messages.schedules import DeclareSchedules, PutSchedule
+from taskq.messages.schedules import DeclareRelease, PutSchedule
 from taskq.messages.steps import Child, PutSteps, ReadSteps
 from taskq.protocol.codec import NO_REQUEST, Push, Reply
 from taskq.protocol.connection import ClientConnection
@@ -188,7 +188,7 @@ def notifying(url: str) -> list[Any]:
     terms = {"notify": url}
     put = PutSchedule("s", "q", cron="* * * * *", terms=terms)
     batch = [NewTask(task_id(1), "q"), NewTask(task_id(2), "q", terms=terms)]
-    return [Enqueue(batch), put, DeclareSchedules("app", [put])]
+    return [Enqueue(batch), put, DeclareRelease("app", [put], modules=["app"])]
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ def notifying(url: str) -> list[Any]:
         PutSchedule("s", "q", cron="61 * * * *"),
         PutSchedule("s", "q", cron="0 0 30 2 *"),
         PutSchedule("s", "q", cron="* * * * *", timezone="Mars/Olympus"),
-        DeclareSchedules("app", [PutSchedule("s", "q", cron="never")]),
+        DeclareRelease("app", [PutSchedule("s", "q", cron="never")], modules=["app"]),
         Enqueue([NewTask(task_id(1), "q", terms={"unknown": "1"})], atomic=True),
         commands.ClaimTask(WORKER, 1, 2, ["q"]),
         submit(1, "no spaces"),

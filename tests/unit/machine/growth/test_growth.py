@@ -11,7 +11,7 @@ import pytest
 from cluster.server.access.scope import Scope
 from cluster.storage.state.gaps.revision import SAMPLE_COUNT
 from taskq import commands as c
-from taskq.levels import CATALOGUE, LEVEL_MAX, RUNNING_CODE
+from taskq.levels import LEVEL_MAX, RUNNING_CODE
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
 from taskq.machine.store.pages import cache, rows
@@ -27,6 +27,8 @@ from taskq.messages import (
     search,
     steps,
 )
+from taskq.messages.catalogue import PublishFunctions
+from taskq.registry import LATER
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.output import PIECE, OutputWorld
@@ -369,7 +371,7 @@ def costs(world):
     for name, row in ROWS_OF[type(world)].items():
         if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
             continue
-        if "Function" in name and not world.machine.runs(CATALOGUE):
+        if "Function" in name and not world.machine.runs(LATER[PublishFunctions]):
             continue
         if name in ("DeclareWorker", "ReviewWorker") and not world.machine.runs(RUNNING_CODE):
             continue

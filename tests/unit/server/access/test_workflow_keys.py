@@ -113,7 +113,7 @@ def test_a_worker_signals_only_under_a_lease_and_in_its_own_queues(filled):
         lambda run: [Wait(*run, 1, 1, children=[Child("a", GRAPH)])],
         lambda _: [SCHEDULE, schedules.TriggerSchedule("s", NEW)],
         lambda _: [
-            schedules.DeclareSchedules("mail.app", [SCHEDULE]),
+            schedules.DeclareRelease("mail.app", [SCHEDULE], modules=["mail"]),
             schedules.TriggerSchedule("s"),
         ],
     ],

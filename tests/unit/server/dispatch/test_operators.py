@@ -113,7 +113,6 @@ def test_a_stopped_worker_gets_nothing_new_and_keeps_what_it_has(node):
     (parked,) = root.send(claim(2)._replace(lowest_unanswered=1))
     assert node.ask(root, StopWorker(WORKER)).leased == 1
     refusal = root.answer(parked)
-    # After a code that it does not know, a worker of version 0.2.0 gives up its running tasks.
     assert (refusal.code, as_exception(refusal).code) == ("TOO_MANY_CLAIMS", "WORKER_STOPPING")
     assert node.ask(root, claim(1)).tasks == [run], "an answer that was lost"
     assert node.ask(root, claim(3)) == refusal
