@@ -239,10 +239,14 @@ def test_three_members_continue_all_work_and_agree(version, tmp_path):
 
 @pytest.mark.slow
 @each_release
-def test_a_leader_that_is_killed_at_its_start_loses_nothing(version, tmp_path):
+def test_a_lost_state_and_a_leader_that_is_killed_at_its_start_lose_nothing(version, tmp_path):
+    """The member without a state replays its whole log, which begins at level 1."""
     crash = Crash(version, "members")
     crash.unpack(tmp_path)
+    rebuilding = crash.member_with_longest_log
     with LiveCluster(tmp_path) as cluster:
+        folder = cluster.nodes[rebuilding].folder
+        shutil.rmtree(folder / "state")
         cluster.start()
         first_leader = asyncio.run(cluster.leader())
         cluster.kill(first_leader)
@@ -251,22 +255,8 @@ def test_a_leader_that_is_killed_at_its_start_loses_nothing(version, tmp_path):
         start_whole(cluster, first_leader)
         assert_same_states(cluster)
 
-
-@pytest.mark.slow
-@each_release
-def test_a_member_rebuilds_its_lost_state_from_a_log_that_begins_at_level_1(version, tmp_path):
-    crash = Crash(version, "members")
-    crash.unpack(tmp_path)
-    name = crash.member_with_longest_log
-    with LiveCluster(tmp_path) as cluster:
-        folder = cluster.nodes[name].folder
-        shutil.rmtree(folder / "state")
-        start_whole(cluster)
-        assert_nothing_is_lost(cluster.url, crash)
-        assert_same_states(cluster)
-
     # A snapshot from another member would have replaced the beginning of the log.
-    first_index, _, _ = content(folder, name, member=True).entries[0]
+    first_index, _, _ = content(folder, rebuilding, member=True).entries[0]
     assert first_index == 1
 
 
