@@ -131,7 +131,9 @@ ALONE := $(addprefix tests/integration/,docs/test_tutorial.py examples/test_chat
 	releases/test_pages.py)
 # These only compute, so it does not matter how busy the machine is.
 COMPUTING := tests/unit tests/integration/storage/test_released_machine.py
-LONG_PASSES := long-shared long-computing long-demanding long-alone
+# Of the other long tests, the slowest. `.ci/run` has no time for them, so `.ci/full` runs them.
+SLOWEST := $(shell grep -v '^\#' tests/slowest.txt)
+LONG_PASSES := long-shared long-slowest long-computing long-demanding long-alone
 # 5: ARGS has deselected all tests of the pass.
 long_pass = $(BIN)/python -m pytest -q $(1) $(ARGS) || [ $$? = 5 ]
 
@@ -140,8 +142,10 @@ test-long: $(READY) ## Run the slow and lengthy tests, and those that need root 
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 $(LONG_PASSES)
 # A file stays with one worker, because its tests often judge one long run.
 long-shared: $(BIN)/uwsgi
-	@$(call long_pass,tests $(addprefix --ignore=,$(SIMULATED) $(COMPUTING) $(DEMANDING) $(ALONE)) \
+	@$(call long_pass,tests $(addprefix --ignore=,$(SIMULATED) $(COMPUTING) $(DEMANDING) $(ALONE) $(SLOWEST)) \
 		-n $(WORKERS) --dist loadfile -m "$(LONG)")
+long-slowest: $(BIN)/uwsgi
+	@$(call long_pass,$(SLOWEST) $(addprefix --ignore=,$(DEMANDING) $(ALONE)) -n $(WORKERS) --dist loadfile -m "$(LONG)")
 # `make test-compiled` runs the other lengthy tests of COMPILED_UNITS.
 long-computing: $(READY)
 	@$(call long_pass,$(COMPUTING) $(addprefix --ignore=,$(SIMULATED) $(COMPILED_UNITS)) \

@@ -32,8 +32,7 @@ REPLACEMENT_VARIABLE = "TASKQ_UP_REPLACEMENT"
 # Set for a rehearsal, in which the worker imports the app with substitute ports, and then exits.
 # This tests whether a port conflict with the old worker is the only obstacle to a reload.
 REHEARSAL_VARIABLE = "TASKQ_UP_REHEARSAL"
-# Its values, which say whether the worker also runs the app's hooks before it exits.
-REHEARSE_IMPORT = "1"
+# With this value, the worker also runs the app's hooks before it exits. 0.6.0 may set another.
 REHEARSE_HOOKS = "hooks"
 # The id of the node that `taskq up` runs, if other machines may run further nodes.
 NODE_VARIABLE = "TASKQ_UP_NODE"

@@ -96,7 +96,10 @@ def test_ci_runs_the_commands_that_people_run() -> None:
     assert targets[0] == "test", "it must run before `make setup` adds packages"
     assert {"lint", "site", "sim", "chaos", "kubernetes"} <= set(targets)
     assert {"test-integration", "test-containers"} <= set(targets)
-    assert {"compiled-units", "compiled-clients", *long_passes.split()} <= set(targets)
+    assert {"compiled-units", "compiled-clients", *long_passes.split()} - set(targets) == {
+        "long-slowest"
+    }
+    assert "long-slowest" in targets_of(".ci/full")
 
 
 def test_the_two_ci_scripts_leave_out_only_the_tests_before_a_release() -> None:
