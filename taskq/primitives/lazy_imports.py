@@ -10,7 +10,7 @@ or `__globals__`, finds the placeholder.
 import sys
 import types
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 HAS_LAZY_IMPORTS = sys.version_info >= (3, 15)
@@ -46,8 +46,10 @@ def member(owner: types.ModuleType | type, name: str) -> Any:
         return lookup(members, name)
     is_module = type(owner) is types.ModuleType
     if HAS_LAZY_IMPORTS and is_module and f"{owner.__name__}.{name}" in _sys.lazy_modules:
-        with suppress(Exception):
+        try:
             return getattr(owner, name)
+        except Exception:  # noqa: BLE001 - an import may raise anything
+            return None
     return None
 
 
