@@ -22,8 +22,11 @@ from tests.integration.releases.replay import Outcomes, Replay
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 # Texts as the release has them in its pages or tests, and as they are now. List only messages for
-# people that have new words, and results that the release had wrong.
-REWORDED: dict[str, str] = {}
+# people that have new words, results that the release had wrong, and steps that are not played.
+REWORDED = {
+    # The tutorial is played from after its installation.
+    "pip install --quiet 'taskq": "pip install --quiet --find-links . 'taskq",
+}
 
 # The tests that play a page or an example, below tests/integration of a release that has them.
 PLAYERS = (
@@ -40,8 +43,11 @@ LEFT_OUT = (
     "docs/test_page.py",
     "docs/test_readme.py::test_links_lead_somewhere",
     "examples/test_index.py",
-    # This one runs in pytest's own process, which imports the release.
+    # These run in pytest's own process, which imports the release.
     "docs/test_faq.py",
+    "examples/test_orders.py::test_a_cancellation_during_the_charge_refunds_what_was_paid",
+    "examples/test_orders.py::test_a_declined_charge_is_not_refunded",
+    "examples/test_orders.py::test_a_refunded_order_is_charged_again_before_it_ships",
     # These install one particular version.
     "docs/test_production_page.py",
     "docs/test_upgrading_page.py",
@@ -73,9 +79,9 @@ def edited(path: Path) -> str:
 
 
 def without_comments(source: str) -> str:
-    """Python code without its comments and layout. A fragment stays as it is."""
+    """Python code without its comments, layout and future import. A fragment stays as it is."""
     try:
-        return ast.unparse(ast.parse(source))
+        return ast.unparse(ast.parse(source.replace("from __future__ import annotations", "")))
     except SyntaxError:
         return source
 
