@@ -1,4 +1,7 @@
-"""Real nodes of the previous release are rolled to this version under load."""
+"""Real nodes of the previous release are rolled to this version under load.
+
+A backlog in pages takes long to drain, so only `python -m chaos.live.upgrade` keeps one.
+"""
 
 import asyncio
 from pathlib import Path
@@ -35,7 +38,7 @@ def carry_out(run: Run) -> None:
 
 
 def test_a_cluster_rolls_forward_back_and_forward(tmp_path: Path) -> None:
-    run = Run(tmp_path, earlier=unpack(PREVIOUS, tmp_path), has_backlog=True)
+    run = Run(tmp_path, earlier=unpack(PREVIOUS, tmp_path))
     carry_out(run)
 
     level = PREVIOUS.level
@@ -49,7 +52,7 @@ def test_a_cluster_rolls_forward_back_and_forward(tmp_path: Path) -> None:
     ]
     (refusal,) = run.refusals
     assert f"n2 is taskq {PREVIOUS.version}" in refusal
-    assert run.features["rows"] > 0
+    assert run.features["restarts with volumes"] > 0
 
 
 def test_a_cluster_at_level_3_rolls_forward_and_reaches_the_floor_by_itself(tmp_path: Path) -> None:

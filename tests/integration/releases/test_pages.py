@@ -122,8 +122,10 @@ def plays(tree: Path) -> dict[str, list[object]]:
                 continue
             if test.name == "test_howto.py":
                 # A guide is played together with the reference of the same name.
+                listed = re.findall(r'PAGES\["([\w-]+)"\] = .*/([\w-]+)\.md"', source)
+                subjects = {stem: subject for subject, stem in listed}
                 for page in sorted({*tree.glob("docs/**/howto/*.md"), *read}):
-                    subject = page.stem.removesuffix("-reference")
+                    subject = subjects.get(page.stem, page.stem)
                     found.setdefault(f"{name}::test_the_page[{subject}]", []).append(content(page))
                 continue
             if test.name == "test_recipes.py":
