@@ -12,6 +12,7 @@ import taskq
 from chaos.replays.evidence import Evidence
 from chaos.replays.interpreter import Interpreter, go
 from chaos.replays.programs import Node, has_kind
+from taskq.commands import RaiseLevel
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
@@ -122,9 +123,12 @@ class Play:
 
     def _restore(self, saved: Saved) -> None:
         engine = self._broker._engine
+        engine_level = engine.machine.level
         engine.machine, engine.elapsed_ms = Machine(MemoryView()), saved.elapsed_ms
         for entry in saved.log:
             engine.machine.apply(entry)
+        if engine.machine.level < engine_level:  # A node raises the level of an older log, too.
+            engine._carry_out(RaiseLevel(engine_level), lambda _: None)
         self._task_id, self.evidence = saved.task_id, saved.evidence
 
     def _pass_point(self, run: int) -> None:
