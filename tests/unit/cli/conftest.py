@@ -17,7 +17,7 @@ from taskq.cli import command
 from taskq.cli.main import cli
 from taskq.cli.members import survey
 from taskq.client import Client
-from taskq.errors import ErrorCode, InvalidRequest
+from taskq.errors import ErrorCode, NotFound
 from taskq.testing import Broker
 
 # The date at which the broker's time begins.
@@ -95,7 +95,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> type[FakeClient]:
     """Makes the command line use a new subclass of `FakeClient`, and provides that class."""
     client_class = type("Fake", (FakeClient,), {"answers": {}, "calls": [], "made": []})
     client_class.answers["statuses"] = lambda task_ids, **_: [None] * len(task_ids)
-    client_class.answers["call"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
+    client_class.answers["call"] = NotFound(ErrorCode.NOT_FOUND, "not found")
     monkeypatch.setattr(command, "Client", client_class)
     monkeypatch.setattr(survey, "ask_all", lambda *_: {})
     return client_class

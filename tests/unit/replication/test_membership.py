@@ -19,7 +19,7 @@ from cluster.replication.membership import Membership
 from cluster.storage.folder.identity import new_identity
 from cluster.storage.log.flags import NON_VOTING_FLAG
 from taskq.commands import AddMember, RemoveMember
-from taskq.levels import LEVEL_MAX
+from taskq.levels import LEVEL_FLOOR, LEVEL_MAX
 from tests.unit.replication.group_rig import Group
 
 
@@ -76,8 +76,9 @@ class Side(Membership):
         note = Note("", "", 0, 0, 0, 0, 0, "9", 1, level, level)
         self.hear(peer_id, NOTE, msgpack.packb(note))
 
-    def takes(self, peer_id: str) -> bool:
-        """Whether what it says of log and state reaches the core."""
+    def takes(self, peer_id: str, level_max: int = LEVEL_MAX) -> bool:
+        """Whether what it says of log and state reaches the core, after its first note."""
+        self.hear(peer_id, NOTE, msgpack.packb(Note("", "", 0, 0, 0, 0, 0, "9", 1, level_max, 0)))
         before = len(self.taken)
         for channel in (RAFT, SNAPSHOT):
             self.hear(peer_id, channel)
@@ -167,6 +168,21 @@ def test_a_node_whose_folder_is_closed_tells_no_set_that_may_come_to_nothing(gro
 
 
 # --- who may what ---------------------------------------------------------------------------------
+
+
+def test_log_and_state_are_not_taken_from_a_member_below_the_floor(group: Group) -> None:
+    side = attached(group, "n1")
+    with capture_logs() as logs:
+        assert not side.takes("n2", level_max=LEVEL_FLOOR - 1)
+        assert not side.takes("n2", level_max=LEVEL_FLOOR - 1)
+    assert [entry["peer"] for entry in logs] == ["n2"], "it is said once"
+    assert side.takes("n2", level_max=LEVEL_FLOOR)
+
+
+def test_log_and_state_are_not_taken_from_a_member_of_unknown_version(group: Group) -> None:
+    side = attached(group, "n1")
+    side.hear("n2", RAFT)
+    assert side.taken == []
 
 
 def test_log_and_state_are_taken_from_members_only(group: Group) -> None:

@@ -6,7 +6,6 @@ from taskq import commands
 from taskq.machine.steps.lingering import RUN_AGE_MS_MAX
 from taskq.messages.flow import BlockTasks, PutLimit
 from taskq.messages.steps import LoadSteps
-from tests.unit.machine.steps.runs import Runs
 
 
 def waiting_read(runs, **fields):
@@ -94,8 +93,3 @@ def test_only_a_young_run_lingers(runs, timeout_ms, age_ms):
     runs.wait(40)
     runs.signal(read.task_id, "2")
     assert not lingers(runs, read)
-
-
-def test_no_run_lingers_while_older_nodes_may_lead():
-    runs = Runs(level=4)
-    assert not lingers(runs, waiting_read(runs))

@@ -8,7 +8,7 @@ from taskq.messages.flow import BlockTasks, PutLimit
 from taskq.messages.mailbox import DeliverFromRun
 from taskq.messages.needed import ClaimById, FindNeededTask
 from taskq.messages.steps import Timer
-from tests.unit.machine.flow.twins import WORKER, Twins
+from tests.unit.machine.flow.twins import WORKER
 from tests.unit.machine.steps.runs import HOUR, code
 
 
@@ -108,7 +108,3 @@ def test_a_search_is_bounded(runs):
     before = runs.view.reads
     assert needed(runs, *parents) is None
     assert runs.view.reads - before < 2.5 * WORK_MAX
-
-
-def test_a_cluster_that_cannot_claim_by_id_refuses_the_question():
-    assert code(Twins(level=4).machine.ask(FindNeededTask([bytes(16)], ["q"]))) == "INVALID_REQUEST"
