@@ -187,7 +187,7 @@ def _default(value: object) -> str:
 def _typed(annotation: object) -> str:
     """A type as the source writes it."""
     if isinstance(annotation, str):
-        return annotation
+        return re.sub(r"\b(taskq|builtins)\.", "", annotation)
     text = re.sub(r"ForwardRef\('(.*?)'.*?\)", r"\1", type_repr(annotation))
     return re.sub(r"\b(\w+\.)+|[~+]", "", text)  # without modules, and the marks of type variables
 

@@ -24,8 +24,10 @@ from taskq.typed.codec import codec_of
 from taskq.typed.signature import Types
 
 if TYPE_CHECKING:
-    from taskq.app.application import App
+    import taskq
     from taskq.workflows.children import ChildOfRun
+else:
+    from taskq.loading import root_package as taskq
 
 # A function that converts a stored result to a Python value.
 Decode = Callable[[bytes], Any]
@@ -40,7 +42,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         client: Client | None,
         task_id: bytes | Source,
         decode: Decode | None,
-        app: App | None = None,
+        app: taskq.App | None = None,
         joined: bool = False,
     ) -> None:
         self._given_client = client  # None selects the app's client.
@@ -63,7 +65,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         For a workflow's child, the client is looked up lazily, because replaying a workflow
         creates many handles that never send a request.
         """
-        return self._given_client or cast("App", self._app).client
+        return self._given_client or cast("taskq.App", self._app).client
 
     @_client.setter
     def _client(self, client: Client) -> None:
@@ -245,6 +247,6 @@ def _is_child_in_parent(source: Source) -> TypeGuard[ChildOfRun]:
     return getattr(source, "is_in_parent", False)
 
 
-def app_of_handle(handle: object) -> App | None:
+def app_of_handle(handle: object) -> taskq.App | None:
     """Returns the app that created a handle, or None if the object is not an app's handle."""
     return handle._app if isinstance(handle, _AppHandle) else None

@@ -58,7 +58,9 @@ from taskq.workflows.runs.waiting.waits import Choice
 from taskq.workflows.steps import constant, send_step, send_step_async
 
 if TYPE_CHECKING:
-    from taskq.app.application import App
+    import taskq
+else:
+    from taskq.loading import root_package as taskq
 
 
 Timeout = Duration | datetime | None
@@ -231,7 +233,7 @@ class Signal[Sent = Any, Reply = Any]:
         key: str | None = None,
         start: bool = False,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> bool:
         """Sends the signal to a workflow, and waits until the cluster has it on disk.
 
@@ -266,7 +268,7 @@ class Signal[Sent = Any, Reply = Any]:
         key: str | None = None,
         start: bool = False,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> bool:
         """The async version of `send`."""
         signal = self._build_spec(to, value, key, start, queue, app)
@@ -288,7 +290,7 @@ class Signal[Sent = Any, Reply = Any]:
         key: str | None = None,
         start: bool = False,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> SignalSpec:
         """Returns an unsent signal for [`outbox.add`](guides/outbox.md).
 
@@ -303,7 +305,7 @@ class Signal[Sent = Any, Reply = Any]:
         key: str | None,
         start: bool,
         queue: str | None,
-        app: App | None,
+        app: taskq.App | None,
     ) -> SignalSpec:
         """Validates the arguments of a send, and returns the serialized signal."""
         packed = self._value.packed(value)
@@ -330,7 +332,7 @@ class Signal[Sent = Any, Reply = Any]:
         start: bool = False,
         timeout: Duration | None = None,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> Reply:
         """Sends the signal, waits for the workflow's answer, and returns it.
 
@@ -369,7 +371,7 @@ class Signal[Sent = Any, Reply = Any]:
         start: bool = False,
         timeout: Duration | None = None,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> Reply:
         """The async version of `ask`."""
         ask = _Ask(self._build_spec(to, value, key, start, queue, app), self._answer_type, timeout)
@@ -575,7 +577,7 @@ def check_text(text: object, argument: str) -> None:
         raise ValueError(f"{argument}: {problem}")
 
 
-def _workflow_to_start(to: Target, start: object, app: App | None) -> TaskSpec[Any] | None:
+def _workflow_to_start(to: Target, start: object, app: taskq.App | None) -> TaskSpec[Any] | None:
     """Validates the argument `start`. Returns the spec to submit, or None if `start` is False."""
     if not isinstance(start, bool):
         raise TypeError(f"start: must be True or False, not {type(start).__name__}")

@@ -22,7 +22,9 @@ from taskq.results import FINAL_STATES
 from taskq.workflows.runs.run import running_step, running_workflow
 
 if TYPE_CHECKING:
-    from taskq.app.application import App
+    import taskq
+else:
+    from taskq.loading import root_package as taskq
 
 
 class Value[Sent = Any]:
@@ -107,7 +109,9 @@ class Value[Sent = Any]:
             if run is None or run.is_direct:
                 output.send_values()
 
-    def get(self, of: Target, *, queue: str | None = None, app: App | None = None) -> Sent | None:
+    def get(
+        self, of: Target, *, queue: str | None = None, app: taskq.App | None = None
+    ) -> Sent | None:
         """Returns a task's current value, or None if the task has not set it.
 
         - `of`: a handle, a task's id, a unique key, or a spec with a unique key.
@@ -124,7 +128,7 @@ class Value[Sent = Any]:
         return finish(watch.read(client))  # `finish` runs the coroutine in this thread.
 
     async def get_async(
-        self, of: Target, *, queue: str | None = None, app: App | None = None
+        self, of: Target, *, queue: str | None = None, app: taskq.App | None = None
     ) -> Sent | None:
         """The async version of `get`."""
         watch = self.watch(of, queue=queue, app=app)
@@ -136,7 +140,7 @@ class Value[Sent = Any]:
         *,
         timeout: Duration | None = None,
         queue: str | None = None,
-        app: App | None = None,
+        app: taskq.App | None = None,
     ) -> ValueWatch[Sent]:
         """Returns an iterator over a task's current and later values. It supports `async for`.
 

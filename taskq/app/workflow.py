@@ -25,13 +25,17 @@ from taskq.workflows.runs.records.values import Schema, schema_of_task
 from taskq.workflows.runs.run import running_workflow
 
 if TYPE_CHECKING:
-    from taskq.app.application import App
+    import taskq
+else:
+    from taskq.loading import root_package as taskq
 
 
 class Workflow[**P, R](Task[P, R]):
     """A task whose function may run steps and submit children. `App.workflow` creates it."""
 
-    def __init__(self, app: App, name: str, function: Callable[P, R], *task_args: Any) -> None:
+    def __init__(
+        self, app: taskq.App, name: str, function: Callable[P, R], *task_args: Any
+    ) -> None:
         super().__init__(app, name, function, *task_args)
         if self._settings.at_most_once:
             raise ValueError(f"{name}: {AT_MOST_ONCE_IN_WORKFLOW}")
@@ -41,7 +45,7 @@ class Workflow[**P, R](Task[P, R]):
         return f"<Workflow {self._name}>"
 
     @property
-    def app(self) -> App:
+    def app(self) -> taskq.App:
         """The app that defines the workflow."""
         return self._app
 

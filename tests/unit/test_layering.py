@@ -69,8 +69,11 @@ WORKER_USERS = (
     *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
     *("taskq/testing/runner.py", "taskq/testing/task_call.py"),
 )
-# `App` writes `taskq.Worker` and `taskq.Graph`, which are loaded late, also in its annotations.
-DEFERRED_NAMES = ("taskq/app/application.py", "taskq/__init__.py")
+# Public annotations must resolve at run time, so these write `taskq.App` or `taskq.Worker`.
+DEFERRED_NAMES = {
+    (f"taskq/app/{name}.py", "taskq/__init__.py")
+    for name in ("application", "graph", "handle", "signals", "task", "values", "workflow")
+}
 # `Run` owns the parts in the subfolders beside it, which may name it as a type.
 RUN_FILE = "taskq/workflows/runs/run.py"
 RUN_FOLDER = "taskq/workflows/runs/"
@@ -312,7 +315,7 @@ def circles(files: dict[str, str]) -> list[str]:
         for one in imports(parsed(source)):
             if (target := _file_of(one.module, files)) in (None, path):
                 continue
-            if (path, target) == DEFERRED_NAMES:
+            if (path, target) in DEFERRED_NAMES:
                 continue
             if one.types_only and target == RUN_FILE and path.startswith(RUN_FOLDER):
                 continue

@@ -7,6 +7,7 @@
 Each has an async class with the implementation, and a blocking wrapper.
 """
 
+import builtins
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -106,7 +107,7 @@ class AsyncLimits(ClientPart):
         """Reopens the closed limit `name` early. Raises NotFound if there is no such limit."""
         await self._client.call(CloseLimit(name, 0))  # A duration of 0 opens the limit.
 
-    async def list(self) -> list[LimitStatus]:
+    async def list(self) -> builtins.list[LimitStatus]:
         """Returns all limits, sorted by name."""
         return [
             status_of(
@@ -180,7 +181,9 @@ class AsyncLanes(ClientPart):
         """
         await self._client.call(WeighLane(str(exact(lane)), weight))
 
-    async def list(self, *, queue: str | None = None, limit: int | None = None) -> list[LaneStatus]:
+    async def list(
+        self, *, queue: str | None = None, limit: int | None = None
+    ) -> builtins.list[LaneStatus]:
         """Returns the lanes that have tasks or a weight, sorted by queue and name.
 
         - `queue`: only the lanes of this queue.
@@ -249,7 +252,7 @@ class AsyncBlocks(ClientPart):
         """Removes the block with exactly this `name` and `lane`, or raises NotFound."""
         await self._client.call(UnblockTasks(name, str(exact(lane))))
 
-    async def list(self) -> list[BlockStatus]:
+    async def list(self) -> builtins.list[BlockStatus]:
         """Returns all blocks, sorted by name and lane."""
         return [
             status_of(

@@ -6,6 +6,7 @@ client retries the request. These ids have the format of task ids, and come from
 """
 
 import asyncio
+import builtins
 import math
 import time
 from collections.abc import AsyncIterator, Iterable
@@ -277,7 +278,7 @@ class AsyncMaps(ClientPart):
     def __getitem__(self, name: str) -> AsyncMap:
         return AsyncMap(self._client, name)
 
-    async def list(self) -> list[MapView]:
+    async def list(self) -> builtins.list[MapView]:
         """Returns all maps sorted by name, each with its number of keys and its size in bytes."""
         return [view async for page in self._client.pages(ListMaps()) for view in page]
 

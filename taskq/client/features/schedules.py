@@ -6,6 +6,7 @@ time is a moment at which the schedule should submit its task.
 The async classes have the implementation. `Schedule` and `Schedules` are blocking wrappers.
 """
 
+import builtins
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -240,7 +241,7 @@ class AsyncSchedules(ClientPart):
 
     async def list(
         self, *, queue: str | None = None, limit: int | None = None
-    ) -> list[ScheduleStatus]:
+    ) -> builtins.list[ScheduleStatus]:
         """Returns the schedules, sorted by name.
 
         - `queue`: only schedules that submit to this queue.

@@ -76,3 +76,19 @@ def test_the_blocking_face_says_what_it_returns():
             if inspect.isfunction(method := inspect.getattr_static(face, name)):
                 assert "Async" not in str(inspect.signature(method)), name
                 assert "Async" not in str(method.__annotations__["return"]), name
+
+
+def test_every_public_function_has_a_signature():
+    """`inspect.signature` evaluates annotations, so their names must exist at run time."""
+    exported = [getattr(taskq, name) for name in taskq.__all__]
+    classes = [thing for thing in exported if inspect.isclass(thing)]
+    members = [
+        getattr(member, "fget", member)
+        for owner in classes
+        for name, member in inspect.getmembers_static(owner)
+        if name == "__init__" or not name.startswith("_")
+    ]
+    functions = [thing for thing in (*exported, *members) if inspect.isfunction(thing)]
+    assert taskq.Signal.send in functions
+    for function in functions:
+        inspect.signature(function)
