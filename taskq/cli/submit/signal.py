@@ -259,10 +259,6 @@ def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
     """Sends the signal. Returns the receiver's id, and whether it already had this signal."""
     receiver = None if signal.task_id is None else UUID(bytes=signal.task_id)
     try:
-        if receiver and not signal.ask:
-            # Use the simpler request where it suffices, because older clusters lack `Deliver`.
-            is_new = client.steps.signal(receiver, signal.name, signal.value, key=signal.key)
-            return receiver, not is_new
         sent = client.call(signal)
     except InvalidRequest as error:
         is_too_large = error.code == ErrorCode.PAYLOAD_TOO_LARGE

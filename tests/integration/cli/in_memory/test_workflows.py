@@ -10,8 +10,9 @@ import pytest
 
 import taskq as library
 from taskq.cli.tasks import tree
-from taskq.client.features.steps import Steps
+from taskq.client import Client
 from taskq.errors import OutcomeUnknown
+from taskq.messages.mailbox import Deliver
 from taskq.testing import Broker
 from tests.integration.gateway.page.orders import orders
 from tests.unit.cli.documented import check
@@ -120,10 +121,15 @@ def test_after_a_lost_answer_it_says_how_to_repeat(
 ) -> None:
     order = waiting_order(shop)
 
-    def lost(*_: Any, **__: Any) -> None:
-        raise OutcomeUnknown("no answer")
+    call = Client.call
 
-    monkeypatch.setattr(Steps, "signal", lost)
+    def lose_answer_to_signal(client: Client, command: object, *options: Any) -> Any:
+        reply = call(client, command, *options)
+        if type(command) is Deliver:
+            raise OutcomeUnknown("no answer")
+        return reply
+
+    monkeypatch.setattr(Client, "call", lose_answer_to_signal)
     outcome = taskq("signal", order, "approved")
     assert outcome.exit_code == 4
     assert re.search(r"with --key [0-9a-f]{32}\.", outcome.stderr)
