@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from taskq import TaskState, TaskStatus
+from taskq.client.leases.link import Unstarted
 from taskq.client.worker_session import CLAIM_SIZE_DEFAULT
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ConnectionFailed, StaleToken, TaskqError
@@ -111,10 +112,11 @@ class FakeCluster:
             answers.append(refusal)
         return answers
 
-    async def release(self, releases: Sequence[Nack]) -> None:
+    async def release(self, releases: Sequence[Nack | Unstarted]) -> None:
         await self._answer("release")
         self.released += [release.token for release in releases]
-        self.unknown += [release for release in releases if release.unknown_task]
+        nacks = [release for release in releases if isinstance(release, Nack)]
+        self.unknown += [nack for nack in nacks if nack.unknown_task]
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:
         await self._answer("extend")
