@@ -12,8 +12,9 @@ from chaos.live.asking import ask
 from chaos.live.ground import Ground
 from chaos.live.node import LiveNode, NodeDied
 from chaos.ports import free_ports
-from taskq.commands import GetCluster
+from taskq.commands import GetCluster, GetStats
 from taskq.errors import TaskqError
+from taskq.levels import LEVEL_FLOOR
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 SECRET = "of this experiment only"
@@ -163,11 +164,22 @@ class LiveCluster:
         while True:
             found = [await self.status(name) for name in self.nodes]
             leading = [one for one in found if one is not None and one.leader == one.node_id]
-            if leading:
-                return max(leading, key=lambda one: one.term).node_id
+            newest = max(leading, key=lambda status: status.term, default=None)
+            if newest is not None and not await self._is_raising_to_floor(newest):
+                return newest.node_id
             if time.monotonic() > deadline:
                 raise NotWhole(f"nobody leads: {found}")
             await asyncio.sleep(LOOK_SECS)
+
+    async def _is_raising_to_floor(self, leader: ClusterStatus) -> bool:
+        """Returns whether a leader still refuses requests. An old release serves at any level."""
+        if leader.level >= LEVEL_FLOOR:
+            return False
+        try:
+            await self.ask(leader.node_id, GetStats())
+        except TaskqError:
+            return True
+        return False
 
     async def whole(self, *, timeout_secs: float = WHOLE_SECS) -> float:
         """Waits until every member runs, votes, and has caught up with the leader, which all name
@@ -190,6 +202,8 @@ class LiveCluster:
         (leader,) = leaders
         view = statuses[str(leader)]
         assert view is not None
+        if await self._is_raising_to_floor(view):
+            return f"{leader} is raising the feature level"
         for name, status in statuses.items():
             if status is None or view.commit_index - status.applied_index > LAG_COUNT_MAX:
                 return f"{name} has not applied what is committed"

@@ -87,9 +87,14 @@ class Members:
                 self._directories.pop(node_id).close()
 
     async def leader(self) -> Replica:
-        """Waits until there is a leader, and returns it."""
-        await until_async(lambda: any(replica.is_leader() for replica in self.replicas.values()))
-        return next(replica for replica in self.replicas.values() if replica.is_leader())
+        """Waits until a leader serves requests, and returns it."""
+
+        def serving() -> list[Replica]:
+            leading = (replica for replica in self.replicas.values() if replica.is_leader())
+            return [replica for replica in leading if replica.level.below_floor() is None]
+
+        await until_async(serving)
+        return serving()[0]
 
     async def follower(self) -> Replica:
         """Waits until a member other than the leader has joined the group, and returns it."""
