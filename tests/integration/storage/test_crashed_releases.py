@@ -237,6 +237,15 @@ def test_three_members_continue_all_work_and_agree(version, tmp_path):
         assert_same_states(cluster)
 
 
+def elected_member(cluster):
+    """Returns the id of a member that leads, whether or not it has raised the level, or None."""
+    for name in cluster.nodes:
+        status = asyncio.run(cluster.status(name))
+        if status is not None and status.leader == name:
+            return name
+    return None
+
+
 @pytest.mark.slow
 @each_release
 def test_a_lost_state_and_a_leader_that_is_killed_at_its_start_lose_nothing(version, tmp_path):
@@ -248,7 +257,7 @@ def test_a_lost_state_and_a_leader_that_is_killed_at_its_start_lose_nothing(vers
         folder = cluster.nodes[rebuilding].folder
         shutil.rmtree(folder / "state")
         cluster.start()
-        first_leader = asyncio.run(cluster.leader())
+        first_leader = until(lambda: elected_member(cluster), "a member is elected")
         cluster.kill(first_leader)
         assert_nothing_is_lost(cluster.url, crash)
 
