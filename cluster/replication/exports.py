@@ -19,7 +19,7 @@ from cluster.replication.links.environment import Environment
 from cluster.replication.snapshots.accounted import AccountedExport
 from cluster.replication.snapshots.sender import REST
 from cluster.replication.snapshots.window import CHUNK_SIZE
-from cluster.storage.errors import DataDamaged, StorageError
+from cluster.storage.errors import DataDamaged, StorageError, Unreadable
 from taskq.errors import ErrorCode, Refusal, refuse
 
 # The polling interval while waiting for the state to be written, which happens about once a second.
@@ -48,7 +48,7 @@ class Exports:
     """Opens, reads and closes exports. It must be created and used on one event loop.
 
     - `core`: returns the objects of the open data folder, or None while the folder is closed.
-    - `on_damage`: called with the error if the data on disk is damaged.
+    - `on_damage`: called with the error if the data on disk is damaged or unreadable.
     """
 
     def __init__(
@@ -170,8 +170,8 @@ class Exports:
             done(convert(call.result()))
             return
         done(_unavailable(f"the state is no longer readable: {error}"))
-        # Report damaged data and unexpected errors. Other storage errors only fail this call.
-        if isinstance(error, DataDamaged) or not isinstance(error, StorageError):
+        # Report bad reads and unexpected errors. Other storage errors only fail this call.
+        if isinstance(error, DataDamaged | Unreadable) or not isinstance(error, StorageError):
             self._on_damage(error)
 
 

@@ -5,6 +5,9 @@ Damaged data is *set aside*: it is no longer used, and the other members send a 
 | Event                            | Reaction                                                   |
 |----------------------------------|------------------------------------------------------------|
 | A write fails.                   | The folder is reopened until writes succeed.               |
+| A read of the state fails.       | The node repeats the read, and serves once it succeeds.    |
+|                                  | Until then a member uses only its log.                     |
+| A read of the log fails.         | The folder is reopened until it can be read.               |
 | The folder is gone.              | A member retries until it is back. A single broker exits.  |
 | Data is damaged.                 | A member sets the data aside once no peer depends on it.   |
 |                                  | A single broker exits.                                     |
@@ -12,7 +15,9 @@ Damaged data is *set aside*: it is no longer used, and the other members send a 
 | The state differs from peers'.   | The log and the state are set aside, and the node exits.   |
 | Any other error occurs.          | The node exits.                                            |
 
-See rules L2, L6, A8, A11 and A14 in `cluster/DESIGN.md`.
+An error of the device is not damage until it has lasted very long, and a bad read is repeated
+before its data is set aside (`folder/rereader.py`). See rules L2, L6, A8, A11 and A14 in
+`cluster/DESIGN.md`.
 """
 
 import asyncio
@@ -23,6 +28,7 @@ import structlog
 from cluster.replication.core import Core, DiskPolicy, Hooks
 from cluster.replication.folder.damage import DeferredDamage
 from cluster.replication.folder.opener import CoreOpener
+from cluster.replication.folder.rereader import Rereader
 from cluster.replication.folder.retries import DiskRetries
 from cluster.replication.links.build import OtherVersionNeeded
 from cluster.replication.links.environment import Environment
@@ -31,14 +37,14 @@ from cluster.replication.membership import Membership
 from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.upkeep import Upkeep
 from cluster.storage.directory import DataDirectory
-from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed
+from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed, Unreadable
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
 from taskq.membership.condition import Condition
 
 log = structlog.get_logger(__name__)
 
-# How many attempts `open` makes: a first attempt, a retry for a damaged state, and a retry for a
+# How many attempts `_open` makes: a first attempt, a retry for a damaged state, and a retry for a
 # damaged log.
 OPENINGS = 3
 
@@ -71,12 +77,14 @@ class Keeper:
         hooks = Hooks(self.failed, self.found, on_leadership, on_leader)
         self._opener = CoreOpener(directory, policy, environment, hooks)
         self._damage = DeferredDamage()
+        self._rereader = Rereader(environment)
         self.retries = DiskRetries(self._retry_failed)
 
         # Background work. Each attribute is None until that work is started.
         self._upkeep: asyncio.Task[None] | None = None
         self._reopening: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
+        self._looking: asyncio.Task[None] | None = None
         self._stopping = False
 
         self.membership: Membership | None = None  # None for a single broker; set before `open`
@@ -89,11 +97,19 @@ class Keeper:
         self.reopened = 0  # how often the folder was reopened
 
     async def open(self) -> None:
+        """Opens the folder at the node's start, and waits while the disk's error may pass."""
+        await self.retries.until_done(self._open, is_start=True)
+
+    async def _open(self) -> None:
         """Opens the folder and builds the core.
 
         If a member finds damaged data, it tries again without that data. Other storage errors are
         raised.
         """
+        await self._read_again()
+        if self.membership is None and self._rereader.error is not None:
+            # A single broker stays closed. Each claim of an unreadable task would cost an attempt.
+            raise self._rereader.verdict() or self._rereader.error
         for openings_left in reversed(range(OPENINGS)):
             try:
                 stores = await self._opener.open_stores(self.membership)
@@ -114,7 +130,7 @@ class Keeper:
                 " replace the state. Recovery is automatic; check the disk",
                 error=str(damage),
             )
-            self._damage.use_log_only(damage)
+            self._use_log_only(damage)
             return
         log.error(
             "data on disk is damaged. It was set aside, and the other members will replace it."
@@ -133,7 +149,12 @@ class Keeper:
     def _start_core(self, stores: tuple[LogStore, StateStore]) -> None:
         """Builds a core on the open stores, and starts its driver and its maintenance."""
         membership = self.membership
-        core = self._opener.build_core(stores, membership, applies=self._damage.reads_state)
+        try:
+            core = self._opener.build_core(stores, membership, applies=self._damage.reads_state)
+        except Unreadable as error:
+            if self._damage.reads_state:
+                self._follow_unreadable(error)
+            raise
         self.core = core
         self._on_open(core)
         if membership is not None:
@@ -150,7 +171,7 @@ class Keeper:
 
     async def _open_formed(self) -> None:
         try:
-            await self.open()
+            await self._open()
         except Exception as error:  # noqa: BLE001  # no caller could handle it
             self._reopening = None
             self.routine = None
@@ -163,7 +184,7 @@ class Keeper:
         """Flushes the log, writes the state and closes the databases."""
         self._stopping = True
         self.routine = Condition.STOPPING, "is stopping"
-        for task in (self._reopening, self._upkeep):
+        for task in (self._looking, self._reopening, self._upkeep):
             if task is not None:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
@@ -206,8 +227,15 @@ class Keeper:
             return
         if self._stopping:
             log.error("the disk failed while the node stopped", error=str(error))
-        elif self._on_start_failed(error):
+        elif not _may_pass(error) and self._on_start_failed(error):
             return
+        elif isinstance(error, Unreadable):
+            log.error(
+                "a read from the disk failed. The node serves no clients until it can read the"
+                " data again. Check the disk",
+                error=str(error),
+            )
+            self._open_again(lambda: self._reopen_unreadable(error))
         elif isinstance(error, StorageFailed):
             log.error(
                 "a write to the disk failed. The node reopens its data folder until writes"
@@ -242,30 +270,62 @@ class Keeper:
     # --- damage that has to wait ------------------------------------------------------------------
 
     def found(self, error: BaseException) -> None:
-        """Handles damaged data that a background task has found.
+        """Handles damaged or unreadable data that a background task has found.
 
-        A single broker exits. A member keeps the data while the other members need it. Without the
-        data the member could not vote, and the only copy of some entries might be lost.
+        After damage, a single broker exits. A member keeps the data while the other members need
+        it. Without the data the member could not vote, and the only copy of some entries might be
+        lost.
         """
-        if not isinstance(error, DataDamaged) or not self._is_needed(error):
+        if isinstance(error, Unreadable):
+            # The task has reported the error. Only a member's state can be replaced if it lasts.
+            is_replaceable = self.membership is not None and self._is_in_state(error)
+            if is_replaceable and self._damage.error is None:
+                self._damage.error = error.as_damage()
+                self._rereader.follow(error)
+        elif not isinstance(error, DataDamaged) or not self._is_needed(error):
             self.fail(error)
-        else:
+        elif self._damage.error is None:
             self._damage.defer(error)
+            self._rereader.follow(error)
 
     def look(self, now: float) -> None:
-        """Sets damaged data aside if the other members can now continue without this node.
+        """Checks on the bad read that this member runs with, if there is one.
 
-        Until then, a leader tries to transfer its leadership. Called twice a second, with the
-        loop's time.
+        Called twice a second, with the loop's time.
         """
         core = self.core
-        damage = self._damage.error
-        if damage is None or core is None or core.driver.stopped:
+        if self._damage.error is None or core is None or not self._is_running(core):
             return
-        if self._is_needed(damage):
+        if self._looking is None or self._looking.done():
+            self._looking = asyncio.create_task(self._look_again(core, now))
+
+    def _is_running(self, core: Core) -> bool:
+        return not core.driver.stopped and self._reopening is None and not self._stopping
+
+    async def _look_again(self, core: Core, now: float) -> None:
+        """Repeats the bad read, and gives up its data if the other members can do without it.
+
+        Until then, a leader tries to transfer its leadership. Unreadable data is given up in two
+        steps: the member stops using it, and much later sets it aside. Members with the same error
+        therefore see that none of them is healthy.
+        """
+        has_passed = await self._rereader.has_passed()
+        error = self._rereader.error
+        if error is None or not self._is_running(core):
+            return
+        assert self.membership is not None
+        if has_passed:
+            self._forget_bad_read()
+            if not core.raft.applies:
+                self._open_again(self._open_at_once)
+        elif isinstance(error, DataDamaged) and not self._is_needed(error):
+            core.driver.fail(error)  # leads to `failed`, which sets the data aside
+        elif isinstance(error, DataDamaged) or not self.membership.others_suffice():
             self._damage.hand_over_if_due(core, now)
-        else:
-            core.driver.fail(damage)  # leads to `failed`, which sets the data aside
+        elif core.raft.applies:
+            core.driver.fail(error)
+        elif verdict := self._rereader.verdict():
+            core.driver.fail(verdict)
 
     def _is_needed(self, damage: DataDamaged) -> bool:
         """Returns whether the other members may need the data that would be set aside.
@@ -285,14 +345,40 @@ class Keeper:
         can_be_rebuilt = self._is_in_state(damage) and core.raft.journal.first_index <= 1
         return not can_be_rebuilt
 
-    def _is_in_state(self, damage: DataDamaged) -> bool:
-        """Returns whether the damage is in the state rather than in the log."""
-        return self._directory.state in (damage.path, *damage.path.parents)
+    def _is_in_state(self, error: DataDamaged | Unreadable) -> bool:
+        """Returns whether the error concerns the state rather than the log."""
+        return self._directory.state in (error.path, *error.path.parents)
 
     async def _reopen_log_only(self, damage: DataDamaged) -> None:
         """Reopens the folder, but uses only its log."""
-        self._damage.use_log_only(damage)
+        self._use_log_only(damage)
         await self._open_after_pause()
+
+    async def _reopen_unreadable(self, error: Unreadable) -> None:
+        """Reopens the folder, in full if the read succeeds by then."""
+        self._follow_unreadable(error)
+        await self._open_after_pause()
+
+    def _follow_unreadable(self, error: Unreadable) -> None:
+        """Keeps the next openings from using data that cannot be read."""
+        if self.membership is None:
+            self._rereader.follow(error)
+        elif self._is_in_state(error):  # an unreadable log fails the opening, which reads all of it
+            self._damage.use_log_only(error.as_damage())
+            self._rereader.follow(error)
+
+    def _use_log_only(self, damage: DataDamaged) -> None:
+        self._damage.use_log_only(damage)
+        self._rereader.follow(damage)
+
+    async def _read_again(self) -> None:
+        """Repeats the bad read, if there was one, and forgets it if its error has passed."""
+        if await self._rereader.has_passed():
+            self._forget_bad_read()
+
+    def _forget_bad_read(self) -> None:
+        self._damage.clear()
+        self._rereader.error = None
 
     def _exit_node(self, error: BaseException) -> None:
         """Logs the first fatal error, and signals that the node must exit."""
@@ -324,7 +410,8 @@ class Keeper:
             write_log = log.warning if self.routine is None else log.info
             write_log("the data folder was reopened", index=self._applied_index())
         except Exception as error:  # noqa: BLE001  # any error is logged and ends the node
-            self._exit_node(error)
+            if not self._on_start_failed(error):
+                self._exit_node(error)
         finally:
             self._reopening = None
             if not self._stopping:
@@ -341,8 +428,12 @@ class Keeper:
     async def _open_after_pause(self) -> None:
         """Pauses, and then tries to open the folder until that succeeds."""
         await self.retries.pause_before_reopening()
+        await self._open_at_once()
+
+    async def _open_at_once(self) -> None:
+        """Tries to open the folder until that succeeds."""
         await self._forget_transfer()
-        await self.retries.until_written(self.open)
+        await self.retries.until_done(self._open)
         self.retries.note_reopened()
 
     def _retry_failed(self, error: StorageFailed) -> None:
@@ -360,10 +451,12 @@ class Keeper:
             await self.membership.receiver.reset()
 
     async def _reopen_without_damage(self, damage: DataDamaged) -> None:
-        """Sets the damaged store aside, and reopens the folder."""
-        self._damage.clear()
+        """Sets the damaged store aside if another read confirms that, and reopens the folder."""
         await self._forget_transfer()
-        await self.retries.until_written(lambda: self._set_aside(damage))
+        self._rereader.follow(damage)
+        if not await self._rereader.has_passed():
+            await self.retries.until_done(lambda: self._set_aside(damage))
+        self._forget_bad_read()
         await self._open_after_pause()
 
     async def _give_up(self, error: StateDiverged) -> None:
@@ -374,8 +467,8 @@ class Keeper:
         notices, and so that a recurring fault cannot cause an endless loop.
         """
         await self._forget_transfer()
-        await self.retries.until_written(self._directory.mark_log_lost)
-        await self.retries.until_written(self._directory.mark_state_lost)
+        await self.retries.until_done(self._directory.mark_log_lost)
+        await self.retries.until_done(self._directory.mark_state_lost)
         raise error
 
     # --- installing a snapshot --------------------------------------------------------------------
@@ -394,6 +487,10 @@ class Keeper:
     async def _install_snapshot(self) -> None:
         """Opens the folder, which replaces the state with the received snapshot."""
         assert self.membership is not None
-        self._damage.clear()
-        await self.retries.until_written(self.open)
+        self._forget_bad_read()
+        await self.retries.until_done(self._open)
         self.membership.receiver.installed()
+
+
+def _may_pass(error: BaseException) -> bool:
+    return isinstance(error, StorageFailed) and error.may_pass

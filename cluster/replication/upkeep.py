@@ -19,7 +19,7 @@ import structlog
 from cluster.replication.core import Core
 from cluster.replication.disk_space import LOOK_SECS, DiskSpace
 from cluster.replication.log.checkpoint import SHORT_TAIL_SIZE, TAIL_SIZE
-from cluster.storage.errors import DataDamaged, StorageError
+from cluster.storage.errors import DataDamaged, StorageError, Unreadable
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
 
@@ -137,8 +137,7 @@ class Upkeep:
                 if loop.time() >= space.compact_after:
                     work_secs += await self._compact(self._core.state, self._state_steps())
             except DataDamaged as damage:
-                self._core.on_damage(damage)
-                return
+                self._core.on_damage(damage)  # the next pass runs if the keeper keeps the data
             ended_at = loop.time()
             log.debug("compacted", secs=round(work_secs, 3))
 
@@ -193,6 +192,7 @@ class Upkeep:
             must_reopen = isinstance(error, StorageError) and store.failed
             if isinstance(error, DataDamaged) or must_reopen:
                 raise
+            self._report_unreadable(error)
             if store not in self._stuck:
                 self._stuck.add(store)
                 log.warning(
@@ -224,6 +224,7 @@ class Upkeep:
                     " will be retried in a minute. Check the disk",
                     error=str(error),
                 )
+                self._report_unreadable(error)
                 await asyncio.sleep(SEARCH_RETRY_SECS)
             await asyncio.sleep(SEARCH_INTERVAL_SECS)
 
@@ -250,4 +251,10 @@ class Upkeep:
                     " will be retried in an hour. Check the disk",
                     error=str(error),
                 )
+                self._report_unreadable(error)
                 pause_secs = SCRUB_FIRST_SECS
+
+    def _report_unreadable(self, error: Exception) -> None:
+        """Passes a failed read to the keeper, which finds out whether the error lasts."""
+        if isinstance(error, Unreadable):
+            self._core.on_damage(error)

@@ -28,7 +28,14 @@ from cluster.storage.errors import (
     OtherNode,
     StorageFailed,
 )
-from cluster.storage.folder.files import SET_ASIDE, is_missing_or_empty, set_aside, sync_directory
+from cluster.storage.folder.files import (
+    SET_ASIDE,
+    is_missing,
+    is_missing_or_empty,
+    is_there,
+    set_aside,
+    sync_directory,
+)
 from cluster.storage.folder.gone_mark import put_gone_mark, refuse_gone
 from cluster.storage.folder.held_folder import HeldFolder
 from cluster.storage.folder.identity import (
@@ -93,14 +100,14 @@ class DataDirectory:
             raise StorageFailed(f"the data folder {path} is a file, not a folder")
         try:
             refuse_gone(path)
-            if not path.is_dir():
+            if not is_there(path):
                 path.mkdir(parents=True)
                 sync_directory(path.parent)
             lock = FolderLock(path)
         except OSError as error:
             raise StorageFailed(f"the data folder {path} cannot be used: {error}") from error
         try:
-            is_new = not (path / IDENTITY_NAME).exists()
+            is_new = not is_there(path / IDENTITY_NAME)
             directory = cls(path, _load_or_create_identity(path, node_id), lock, is_new=is_new)
             # Finish or undo any replacement of a database that a crash has interrupted.
             finish_swap(directory.log)
@@ -213,7 +220,8 @@ class DataDirectory:
         self._remember_log()
         self._last_log = None
         self._required_batch = None
-        return [self.set_aside(path.name) for path in (self.log, self.witness) if path.exists()]
+        present = [path for path in (self.log, self.witness) if not is_missing(path)]
+        return [self.set_aside(path.name) for path in present]
 
     def _remember_log(self) -> None:
         """Records that the folder has had a log, so that it never looks new after a crash."""
@@ -227,12 +235,12 @@ class DataDirectory:
         StorageFailed.
         """
         self._remember_log()
-        return self.set_aside(self.log.name) if self.log.exists() else None
+        return None if is_missing(self.log) else self.set_aside(self.log.name)
 
     def mark_state_lost(self) -> Path | None:
         """Moves a damaged state to `set-aside/`, as `mark_log_lost` does for the log."""
         self._remember_log()
-        return self.set_aside(self.state.name) if self.state.exists() else None
+        return None if is_missing(self.state) else self.set_aside(self.state.name)
 
     def begin_state(self, index: int, terms: tuple[int, int], digest: int) -> IncomingState:
         """Starts receiving a snapshot of the state, and deletes any unfinished earlier snapshot.
@@ -286,7 +294,7 @@ class DataDirectory:
     def skips(self) -> dict[int, int]:
         """Returns the log entries that an operator told this node to skip, as {index: checksum}.
 
-        Raises DataDamaged or NewerFormat.
+        Raises DataDamaged, NewerFormat or StorageFailed.
         """
         return read_skips(self.path)
 
@@ -295,7 +303,7 @@ class DataDirectory:
         self._held.check()
         try:
             for needed in (self.path / IDENTITY_NAME, self.witness, self.log, self.state):
-                if not needed.exists():
+                if not is_there(needed):
                     raise StorageFailed(f"{needed} was deleted while it was in use")
             if not self._lock.is_at(self.path):
                 raise StorageFailed(f"the lock of {self.path} was deleted while it was held")
@@ -332,12 +340,12 @@ class DataDirectory:
                 self._switch_folder(gone)
             if not self._lock.is_at(self.path):
                 self._replace_lock(FolderLock(self.path))
-            if not (self.path / IDENTITY_NAME).exists():
+            if not is_there(self.path / IDENTITY_NAME):
                 self.update_identity(self.identity)
             last = self._last_synced()
             # `_switch_folder` sets `_required_batch`. While that is set, `last` describes the old
             # folder's log, and must not be written to a witness in the new folder.
-            if last is not None and self._required_batch is None and not self.witness.exists():
+            if last is not None and self._required_batch is None and not is_there(self.witness):
                 create_witness(self.witness, last.log_id, last.number)
         except (OSError, FolderRefused) as error:
             raise StorageFailed(f"the data folder {self.path} cannot be used: {error}") from error

@@ -1,7 +1,8 @@
 """The exceptions that the storage package raises. "Folder" means a node's data folder.
 
     StorageError
-    |-- StorageFailed      a write or an opening failed (full disk, input/output error)
+    |-- StorageFailed      a disk operation failed (full disk, input/output error)
+    |   |-- Unreadable     a read of stored data failed; the data may well be intact
     |   `-- FolderGone     the folder is not at its path any more
     |-- DataDamaged        stored data was altered, or some of it is missing
     `-- FolderRefused      the folder is readable, but must not be used as it is
@@ -17,7 +18,33 @@
 The package never deletes data in response to an error.
 """
 
+import errno
+from collections.abc import Callable
 from pathlib import Path
+
+# The errors of a device, of the network behind it, or of a busy machine. They can end by
+# themselves, unlike a wrong path or a missing permission.
+PASSING_ERRNOS = frozenset(
+    {
+        errno.EIO,
+        errno.ESTALE,
+        errno.ETIMEDOUT,
+        errno.ENOTCONN,
+        errno.ECONNABORTED,
+        errno.ECONNRESET,
+        errno.EHOSTDOWN,
+        errno.EHOSTUNREACH,
+        errno.ENETUNREACH,
+        errno.EAGAIN,
+        errno.EMFILE,
+        errno.ENFILE,
+        errno.ENOMEM,
+    }
+)
+
+# Repeats the read that raised an error, and raises a `StorageError` if it goes wrong again. It
+# blocks. Any thread may call it, even after the database was closed.
+type ReadAgain = Callable[[], object]
 
 
 class StorageError(Exception):
@@ -29,6 +56,34 @@ class StorageFailed(StorageError):
 
     The data of a failed write is not durable, so the caller must not acknowledge it.
     """
+
+    @property
+    def errno(self) -> int | None:
+        """The number of the system's error that caused this one, or None if it is unknown."""
+        cause = self.__cause__
+        while cause is not None and not isinstance(cause, OSError):
+            cause = cause.__cause__
+        return None if cause is None else cause.errno
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether the cause can end without an operator's help."""
+        return self.errno in PASSING_ERRNOS
+
+
+class Unreadable(StorageFailed):
+    """Reading the file `path` failed with `error`, which says nothing about its content."""
+
+    def __init__(self, path: Path, error: OSError, read_again: ReadAgain) -> None:
+        super().__init__(f"reading {path} failed: {error}")
+        self.__cause__ = error
+        self.path = path
+        self.read_again = read_again
+
+    def as_damage(self) -> DataDamaged:
+        """Returns the error for a caller that has given up on the file."""
+        problem = f"the file is unreadable: {self.__cause__}"
+        return DataDamaged(self.path, problem, read_again=self.read_again)
 
 
 class FolderGone(StorageFailed):
@@ -44,14 +99,30 @@ class DataDamaged(StorageError):
 
     - `path`: the damaged file, or the folder if no single file is the cause.
     - `offset`: the position of the first bad byte in the file, or None if it is unknown.
+    - `read_again`: None if no single read shows the damage.
     """
 
-    def __init__(self, path: Path, problem: str, *, offset: int | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        problem: str,
+        *,
+        offset: int | None = None,
+        read_again: ReadAgain | None = None,
+    ) -> None:
         place = str(path) if offset is None else f"{path}, byte {offset}"
         super().__init__(f"damaged data in {place}: {problem}")
         self.path = path
         self.offset = offset
         self.problem = problem
+        self.read_again = read_again
+
+
+def bad_read(path: Path, error: OSError, read_again: ReadAgain) -> StorageError:
+    """Returns the error to raise if reading `path` has failed. Only a missing file is damage."""
+    if isinstance(error, FileNotFoundError):
+        return DataDamaged(path.parent, f"the file {path.name} is missing", read_again=read_again)
+    return Unreadable(path, error, read_again)
 
 
 class FolderRefused(StorageError):

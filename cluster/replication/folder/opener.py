@@ -5,6 +5,7 @@ node that runs without a cluster.
 """
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -13,6 +14,7 @@ from cluster.replication.core import Core, DiskPolicy, Hooks
 from cluster.replication.links.environment import Environment
 from cluster.replication.membership import Membership
 from cluster.storage.directory import DataDirectory
+from cluster.storage.errors import StorageFailed
 from cluster.storage.folder.unsynced import UnsyncedMark
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
 from cluster.storage.log.log_records import LogBatch
@@ -64,6 +66,12 @@ class CoreOpener:
         self, stores: tuple[LogStore, StateStore], membership: Membership | None, *, applies: bool
     ) -> Core:
         """Builds a core without starting it. If `applies` is false, the core uses only the log."""
+        try:
+            skips = self._directory.skips()
+        except BaseException:
+            for store in stores:
+                store.close()
+            raise
         core = Core(
             self._directory.identity.node_id,
             stores,
@@ -71,7 +79,7 @@ class CoreOpener:
             self._environment,
             self._hooks,
             None if membership is None else membership.others(),
-            self._directory.skips(),
+            skips,
             applies=applies,
         )
         if core.opened is not Opened.INTACT:
@@ -86,7 +94,8 @@ class CoreOpener:
         journal = core.raft.journal
         failure = core.driver.failure
         if failure is None and journal.synced_index == journal.last_index:
-            UnsyncedMark(self._directory.path).remove()
+            with suppress(StorageFailed):  # a mark that stays only makes the next opening cautious
+                UnsyncedMark(self._directory.path).remove()
 
     def _read_folder(self, membership: Membership | None) -> tuple[LogStore, StateStore]:
         """Checks and opens the log and the state. This blocks, and may take a long time."""

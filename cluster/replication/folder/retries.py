@@ -1,4 +1,4 @@
-"""Retries writes to a failing disk, with exponential backoff."""
+"""Retries work on a failing disk, with exponential backoff."""
 
 import asyncio
 from collections.abc import Callable
@@ -44,8 +44,11 @@ class DiskRetries:
         """Records that the disk works again."""
         self._reopened_at = asyncio.get_running_loop().time()
 
-    async def until_written(self, step: Callable[[], object]) -> None:
-        """Retries a step that writes to the disk until it succeeds."""
+    async def until_done(self, step: Callable[[], object], *, is_start: bool = False) -> None:
+        """Retries a step that uses the disk until it succeeds.
+
+        With `is_start`, errors that need an operator are raised, such as a missing permission.
+        """
         logged_error = ""
         logged_at = 0.0
         while True:
@@ -56,6 +59,8 @@ class DiskRetries:
                 self.folder_gone = False
                 return
             except StorageFailed as error:
+                if is_start and not error.may_pass:
+                    raise
                 self.folder_gone = isinstance(error, FolderGone)
                 self._on_error(error)
                 now = asyncio.get_running_loop().time()
@@ -63,8 +68,7 @@ class DiskRetries:
                     logged_error = str(error)
                     logged_at = now
                     log.warning(
-                        "writes to the disk still fail; the node will retry. Check free space and"
-                        " the disk",
+                        "the disk still fails; the node will retry. Check free space and the disk",
                         error=logged_error,
                     )
             await self._pause()

@@ -6,6 +6,7 @@ rename files here include that sync.
 
 import os
 import shutil
+import stat
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -56,6 +57,14 @@ def is_there(path: Path) -> bool:
     return True
 
 
+def is_missing(path: Path) -> bool:
+    """Returns whether `path` is known to be missing. An error of the device does not show that."""
+    try:
+        return not is_there(path)
+    except OSError:
+        return False
+
+
 def make_directory(path: Path) -> None:
     """Durably creates the folder `path` if it is missing. Its parent must exist. Raises OSError."""
     if not path.is_dir():
@@ -91,7 +100,7 @@ def set_aside(path: Path) -> Path:
 def sync_tree(directory: Path) -> None:
     """Syncs a folder and its files, but not its subfolders. Raises OSError."""
     for path in sorted(directory.iterdir()):
-        if path.is_file():
+        if stat.S_ISREG(path.stat().st_mode):
             sync_file(path)
     sync_directory(directory)
 
@@ -115,6 +124,5 @@ def discard_unfinished(directory: Path) -> None:
     Use this only for the package's temporary names, such as `*.building` and `*.checking` (see
     `swap.py`). Those folders never hold the only copy of current data.
     """
-    if directory.is_symlink() or not directory.is_dir():
-        return
-    shutil.rmtree(directory)
+    if is_there(directory) and stat.S_ISDIR(directory.lstat().st_mode):
+        shutil.rmtree(directory)

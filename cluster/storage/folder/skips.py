@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from cluster.storage.errors import DataDamaged, NewerFormat
+from cluster.storage.errors import DataDamaged, NewerFormat, StorageFailed
 from cluster.storage.folder.files import write_whole
 
 SKIPS_FORMAT = 1
@@ -19,7 +19,7 @@ SKIPS_NAME = "skip.json"
 def read_skips(path: Path) -> dict[int, int]:
     """Returns the entries to skip for the data folder at `path`, as {index: checksum}.
 
-    Raises DataDamaged or NewerFormat.
+    Raises DataDamaged, NewerFormat or StorageFailed.
     """
     file = path / SKIPS_NAME
     try:
@@ -30,6 +30,8 @@ def read_skips(path: Path) -> dict[int, int]:
         return {int(index): int(checksum) for index, checksum in body["skips"].items()}
     except FileNotFoundError:
         return {}
+    except OSError as error:
+        raise StorageFailed(f"reading {file} failed: {error}") from error
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataDamaged(file, f"the list of entries to skip is unreadable ({error})") from error
 

@@ -9,7 +9,6 @@
 files, and a "merge" is LevelDB's background compaction of tables.
 """
 
-import errno
 import os
 import re
 import time
@@ -19,8 +18,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed
-from cluster.storage.folder.files import is_missing_or_empty
+from cluster.storage.errors import (
+    PASSING_ERRNOS,
+    DataDamaged,
+    FolderGone,
+    StorageError,
+    StorageFailed,
+    Unreadable,
+)
+from cluster.storage.folder.files import is_missing, is_missing_or_empty
 from cluster.storage.folder.held_folder import HeldDatabase
 from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.manifest import read_manifest, table_path
@@ -97,27 +103,18 @@ def _translate(error: Exception, directory: Path, action: str) -> Exception:
     error rather than corruption. So the tables are checked for damage whatever the error is.
     """
     text = _text(error)
-    if not directory.exists():
+    if is_missing(directory):
         return FolderGone(directory, f"{action}: {text}")
     damage = find_damage(directory)
     if damage is not None:
         return damage
     if isinstance(error, plyvel.CorruptionError):
         return DataDamaged(directory, f"{action}: {text}")
+    # LevelDB passes on a system's error only as the text of `strerror`, at the end of its message.
+    for number in PASSING_ERRNOS:
+        if text.endswith(os.strerror(number)):
+            error.__cause__ = OSError(number, os.strerror(number))
     return StorageFailed(f"{action} in {directory} failed: {text}")
-
-
-def error_of_unreadable(path: Path, error: OSError) -> Exception:
-    """Returns the `StorageError` for a file that cannot be read.
-
-    Only a missing file or a disk error counts as damage. Other causes, such as a lack of
-    permissions or file descriptors, are temporary, and must not make the node discard data.
-    """
-    if error.errno == errno.ENOENT:
-        return DataDamaged(path, "the file is missing")
-    if error.errno == errno.EIO:
-        return DataDamaged(path, f"the file is unreadable: {error}")
-    return StorageFailed(f"reading {path} failed: {error}")
 
 
 def find_damage(directory: Path) -> DataDamaged | None:
@@ -125,25 +122,39 @@ def find_damage(directory: Path) -> DataDamaged | None:
 
     Raises StorageFailed if the tables cannot be checked.
     """
-    path = directory
     try:
-        for number, size in sorted(read_manifest(directory).tables.items()):
-            path = table_path(directory, number)
-            actual_size = path.stat().st_size
-            if actual_size < size:
-                problem = f"the file ends after {actual_size} of {size} bytes"
-                return DataDamaged(path, problem, offset=actual_size)
-            check_table(path)
+        for _ in _checked_tables(directory):
+            pass
     except DataDamaged as damage:
         return damage
-    except FileNotFoundError:
-        return DataDamaged(path, "the file is missing")
-    except OSError as error:
-        unreadable = error_of_unreadable(path, error)
-        if not isinstance(unreadable, DataDamaged):
-            raise unreadable from error
-        return unreadable
     return None
+
+
+def _checked_tables(directory: Path) -> Iterator[Path]:
+    """Verifies the tables, and yields after each. Raises DataDamaged or StorageFailed."""
+    for number, size in sorted(read_manifest(directory).tables.items()):
+        yield _check_table_in_use(directory, number, size)
+
+
+def _check_table_in_use(directory: Path, number: int, size: int) -> Path:
+    """Verifies a table, unless a merge has deleted it in the meantime. Returns its path."""
+    path = table_path(directory, number)
+    read_again = partial(_check_table_in_use, directory, number, size)
+    try:
+        actual_size = path.stat().st_size
+        if actual_size < size:
+            problem = f"the file ends after {actual_size} of {size} bytes"
+            raise DataDamaged(path, problem, offset=actual_size)
+        check_table(path)
+    except FileNotFoundError as error:
+        if number in read_manifest(directory).tables:
+            raise DataDamaged(path, "the file is missing", read_again=read_again) from error
+    except OSError as error:
+        raise Unreadable(path, error, read_again) from error
+    except DataDamaged as damage:
+        damage.read_again = read_again
+        raise
+    return path
 
 
 def _tables_of(handle: Any) -> set[int]:
@@ -364,20 +375,12 @@ class Database:
     def scrub(self) -> Iterator[Path]:
         """Verifies the checksums of all tables, and yields after each table.
 
-        Raises DataDamaged with the file and the offset. Tables that a merge has deleted in the
-        meantime are skipped.
+        Raises DataDamaged with the file and the offset, or StorageFailed. Tables that a merge has
+        deleted in the meantime are skipped.
         """
         if self._folder is not None:
             self._folder.check()  # reports a missing folder as FolderGone rather than DataDamaged
-        for number in sorted(read_manifest(self.directory).tables):
-            path = table_path(self.directory, number)
-            try:
-                check_table(path)
-            except OSError as error:
-                # Read the manifest again, in case a merge has just deleted this table.
-                if number in read_manifest(self.directory).tables:
-                    raise error_of_unreadable(path, error) from error
-            yield path
+        yield from _checked_tables(self.directory)
 
     def close(self) -> None:
         """Closes the database. A second call does nothing.

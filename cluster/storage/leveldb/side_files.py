@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from cluster.storage.errors import FolderGone
-from cluster.storage.folder.files import sync_directory
+from cluster.storage.folder.files import is_missing, sync_directory
 
 ENTRIES_SUFFIX = ".entries"
 VOLUME_SUFFIX = ".volume"
@@ -126,7 +126,7 @@ class DiskSideFiles:
 
     def _check_folder(self, number: int) -> None:
         """Raises FolderGone if the file `number` is missing because its whole folder is."""
-        if not self._directory.exists():
+        if is_missing(self._directory):
             raise FolderGone(self._directory, f"reading {self.path(number).name} failed")
 
     def remove(self, number: int) -> None:

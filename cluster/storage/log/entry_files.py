@@ -14,12 +14,13 @@ import struct
 import zlib
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.storage.errors import DataDamaged, StorageFailed
+from cluster.storage.errors import DataDamaged, StorageFailed, bad_read
 from cluster.storage.leveldb.batches import check_format
-from cluster.storage.leveldb.database import OrderedStore, error_of_unreadable
+from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.log.log_plan import Plan
 from cluster.storage.log.log_records import entry_command, entry_key
 from taskq.limits import KIB, MIB
@@ -68,17 +69,18 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
     _format, *fields = _LOCATION.unpack(record)
     location = _Location(*fields)
     path = database.side_files.path(location.file_number)
+    read_again = partial(read_command, database, record)
     try:
         command = database.side_files.read(location.file_number, location.offset, location.size)
-    except FileNotFoundError as error:
-        raise DataDamaged(database.directory, f"the file {path.name} is missing") from error
     except OSError as error:
-        raise error_of_unreadable(path, error) from error
+        raise bad_read(path, error, read_again) from error
     if len(command) < location.size:
-        raise DataDamaged(path, "the file ends within an entry", offset=location.offset)
-    if zlib.crc32(command) != location.checksum:
-        raise DataDamaged(path, "an entry does not match its checksum", offset=location.offset)
-    return command
+        problem = "the file ends within an entry"
+    elif zlib.crc32(command) != location.checksum:
+        problem = "an entry does not match its checksum"
+    else:
+        return command
+    raise DataDamaged(path, problem, offset=location.offset, read_again=read_again)
 
 
 class EntryFiles:

@@ -340,7 +340,8 @@ class LogStore:
     def close(self) -> None:
         """Closes the log and syncs the witness. A second call does nothing."""
         self._db.close()
-        self._witness.close()
+        with suppress(OSError):  # the witness may lag behind the log, as after a power cut
+            self._witness.close()
 
 
 def _read_attestation(witness: Path) -> Attestation | None:

@@ -270,7 +270,7 @@ async def test_messages_for_a_closed_core_are_not_logged(
             victim.fail(StorageFailed("no space left on device"))
             await until_async(lambda: victim.reopened == 1)
         said = capsys.readouterr().out
-        assert "writes to the disk still fail" in said
+        assert "the disk still fails" in said
         assert "unknown kind" not in said
 
 

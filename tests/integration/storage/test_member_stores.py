@@ -9,7 +9,7 @@ import pytest
 
 from cluster.storage import member_stores
 from cluster.storage.directory import DataDirectory
-from cluster.storage.errors import DataDamaged, NewerFormat, StorageError, StorageFailed
+from cluster.storage.errors import NewerFormat, StorageError, StorageFailed
 from cluster.storage.folder.witness import SLOT_SPACING, create_witness, read_witness
 from cluster.storage.leveldb.batches import FORMAT
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
@@ -348,12 +348,9 @@ def test_a_disk_that_cannot_be_read_is_no_damage(
     assert kept(whole) == []
 
 
-@pytest.mark.parametrize(
-    ("number", "kind"),
-    [(errno.EMFILE, StorageFailed), (errno.EACCES, StorageFailed), (errno.EIO, DataDamaged)],
-)
-def test_a_table_that_cannot_be_read_is_damaged_only_where_the_disk_says_so(
-    whole: Path, number: int, kind: type[Exception], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE, errno.EIO])
+def test_a_table_that_cannot_be_read_is_no_damage(
+    whole: Path, number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with opened(whole):
         pass  # so that there is a table
@@ -363,7 +360,7 @@ def test_a_table_that_cannot_be_read_is_damaged_only_where_the_disk_says_so(
             raise OSError(number, "no")
 
         monkeypatch.setattr("cluster.storage.leveldb.database.check_table", refuse)
-        with pytest.raises(kind):
+        with pytest.raises(StorageFailed):
             list(stores.log.scrub())
 
 

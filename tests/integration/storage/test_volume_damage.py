@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.errors import DataDamaged, FolderGone, StorageFailed
+from cluster.storage.errors import DataDamaged, FolderGone, StorageFailed, Unreadable
 from cluster.storage.leveldb import side_files
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.side_files import DiskSideFiles
@@ -191,33 +191,22 @@ def test_a_lack_of_file_descriptors_is_not_reported_as_damage(state, monkeypatch
             state.get(key_of(1))
 
 
-def unreadable(*args):
-    raise OSError(errno.EIO, "Input/output error")
+@pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ENOMEM])
+def test_an_error_of_the_device_is_no_damage_and_its_read_can_be_repeated(
+    state, monkeypatch, number
+):
+    def refuse(*args):
+        raise OSError(number, os.strerror(number))
 
-
-def test_a_read_is_repeated_after_an_input_output_error(state, monkeypatch):
-    reads = iter([unreadable, unreadable, os.pread])
-
-    def next_read(*args):
-        read = next(reads)
-        return read(*args)
-
-    monkeypatch.setattr(os, "pread", next_read)
-    assert state.get(key_of(1)) == PAYLOADS[key_of(1)]
-
-
-def test_a_payload_that_stays_unreadable_is_damaged(state, monkeypatch):
-    monkeypatch.setattr(os, "pread", unreadable)
-    with pytest.raises(DataDamaged, match=r"000001\.volume"):
-        state.get(key_of(1))
-
-
-def test_a_disk_that_reads_nothing_is_not_reported_as_damage(state, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pread", unreadable)
-        patch.setattr(Path, "read_bytes", unreadable)
-        with pytest.raises(StorageFailed, match="Input/output error"):
+        patch.setattr(os, "pread", refuse)
+        with pytest.raises(Unreadable, match=r"000001\.volume") as raised:
             state.get(key_of(1))
+        with pytest.raises(Unreadable):
+            raised.value.read_again()
+    assert raised.value.may_pass
+    state.close()
+    assert raised.value.read_again() == PAYLOADS[key_of(1)]
 
 
 @pytest.mark.parametrize("harm", [flip_last_value, cut_last_value, os.unlink])

@@ -9,22 +9,19 @@ numbers are big-endian:
 A volume has a record exactly as long as a pointer leads to it.
 """
 
-import errno
 import struct
-from pathlib import Path
+from functools import partial
 from typing import NamedTuple
 
 import google_crc32c
 
-from cluster.storage.errors import DataDamaged, StorageFailed
+from cluster.storage.errors import DataDamaged, bad_read
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.state_records import VOLUMES_FORMAT
 from taskq.machine.records import keys
 
 # The first bytes of the keys whose values may be in a volume, in ascending order.
 FAMILIES = (keys.PAYLOAD, keys.PAGE_PAYLOADS)
-# How often in a row a value must fail with an input/output error to count as damaged.
-READ_ATTEMPTS = 8
 
 _POINTER_TAG = 0xC1  # msgpack never uses this byte, so no record of the machine starts with it
 _POINTER = struct.Struct(">BQQII")  # the tag, and a `Pointer`
@@ -98,39 +95,21 @@ def value_of(database: OrderedStore, key: bytes, record: bytes) -> bytes:
 
 def read_value(database: OrderedStore, pointer: Pointer) -> bytes:
     """Reads and verifies a value in a volume. Raises DataDamaged or StorageFailed."""
-    value = _read_bytes(database, pointer)
+    files = database.volume_files
+    try:
+        value = files.read(pointer.volume, pointer.offset, pointer.size)
+    except OSError as error:
+        read_again = partial(read_value, database, pointer)
+        raise bad_read(files.path(pointer.volume), error, read_again) from error
     if len(value) < pointer.size:
         problem = "the file ends within a payload"
     elif checksum_of(value) != pointer.checksum:
         problem = "a payload does not match its checksum"
     else:
         return value
-    raise DataDamaged(database.volume_files.path(pointer.volume), problem, offset=pointer.offset)
-
-
-def _read_bytes(database: OrderedStore, pointer: Pointer) -> bytes:
-    """Reads the bytes to which a pointer leads, and tells a bad sector from a failing disk.
-
-    All nodes read a payload at about the same time. If a passing error of their disks counted as
-    damage, they could all set their states aside.
-    """
-    files = database.volume_files
-    for _ in range(READ_ATTEMPTS):
-        try:
-            return files.read(pointer.volume, pointer.offset, pointer.size)
-        except OSError as error:
-            if error.errno != errno.EIO or not _is_readable(database.directory / "CURRENT"):
-                raise _error_of(database, pointer.volume, error) from error
-    problem = "a payload is unreadable because of an input/output error"
-    raise DataDamaged(files.path(pointer.volume), problem, offset=pointer.offset)
-
-
-def _is_readable(path: Path) -> bool:
-    try:
-        path.read_bytes()
-    except OSError:
-        return False
-    return True
+    path = files.path(pointer.volume)
+    read_again = partial(read_value, database, pointer)
+    raise DataDamaged(path, problem, offset=pointer.offset, read_again=read_again)
 
 
 def load_volumes(database: OrderedStore) -> dict[int, Volume]:
@@ -144,20 +123,20 @@ def load_volumes(database: OrderedStore) -> dict[int, Volume]:
             raise DataDamaged(database.directory, "the record of a volume is malformed")
         _prefix, number = _VOLUME_KEY.unpack(key)
         _format, size, live_size, pointer_count = _VOLUME.unpack(record)
-        try:
-            file_size = database.volume_files.size(number)
-        except OSError as error:
-            raise _error_of(database, number, error) from error
-        if file_size < size:
-            problem = f"the file ends after {file_size} of {size} bytes"
-            raise DataDamaged(database.volume_files.path(number), problem, offset=file_size)
+        file_size = _checked_size(database, number, size)
         volumes[number] = Volume(size, live_size, pointer_count, torn_size=file_size - size)
     return volumes
 
 
-def _error_of(database: OrderedStore, number: int, error: OSError) -> Exception:
-    """Returns the `StorageError` for a volume that cannot be read."""
-    path = database.volume_files.path(number)
-    if isinstance(error, FileNotFoundError):
-        return DataDamaged(database.directory, f"the file {path.name} is missing")
-    return StorageFailed(f"reading {path} failed: {error}")
+def _checked_size(database: OrderedStore, number: int, size_min: int) -> int:
+    """Returns the size of a volume's file. Raises DataDamaged or StorageFailed."""
+    files = database.volume_files
+    read_again = partial(_checked_size, database, number, size_min)
+    try:
+        size = files.size(number)
+    except OSError as error:
+        raise bad_read(files.path(number), error, read_again) from error
+    if size < size_min:
+        problem = f"the file ends after {size} of {size_min} bytes"
+        raise DataDamaged(files.path(number), problem, offset=size, read_again=read_again)
+    return size
