@@ -2,7 +2,8 @@
 
 The *reserve* is the free space that the broker tries to keep. Below the reserve, it refuses
 commands that need more space, such as submits and large results. Commands that finish or delete
-tasks are still accepted, so that the queues can drain (rule L6 in `cluster/DESIGN.md`).
+tasks are still accepted, so that the queues can drain (rule L6 in `cluster/DESIGN.md`). In a
+cluster, a leader below its reserve first tries to hand over (`raft/succession.py`).
 """
 
 import asyncio
@@ -45,6 +46,7 @@ class DiskSpace:
         self._check = check
         # Called with the error that `check` raises.
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
+        self.on_change: Callable[[], None] = lambda: None  # called when `is_full` changes
         self._reserve_bytes = reserve_bytes
         # Returns the bytes that were accepted but are not written yet. They count as used.
         self.owed: Callable[[], int] = lambda: 0
@@ -60,6 +62,10 @@ class DiskSpace:
         self.compact_after = 0.0
         # The answer to commands that need space, or None while there is enough.
         self.refusal: Refusal | None = None
+
+    def is_full(self) -> bool:
+        """Returns whether the disk lacks space, as of the last check."""
+        return self.refusal is not None
 
     def start(self) -> None:
         """Checks the free space now, and then once a second."""
@@ -95,17 +101,19 @@ class DiskSpace:
             text = f"the disk has {available} bytes left, {shortage}"
             self.refusal = refuse(ErrorCode.DISK_FULL, text, RETRY_MS)
             log.error(
-                "the disk is nearly full: submits and large results are refused. Free some space,"
-                " or let the workers drain the queues",
+                "the disk is nearly full: submits and large results are refused, unless another"
+                " member can lead. Free some space, or let the workers drain the queues",
                 free_bytes=self.free_bytes,
                 reserve_bytes=needed,
             )
+            self.on_change()
         elif self.refusal is not None and available >= needed * HYSTERESIS:
             self.refusal = None
             log.warning(
                 "the disk has enough free space again: all requests are accepted",
                 free_bytes=self.free_bytes,
             )
+            self.on_change()
         if self.refusal is not None:
             self.refused_count += 1
 

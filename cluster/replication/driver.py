@@ -217,7 +217,7 @@ class Driver:
         self._schedule()
 
     def transfer(self, target: str, done: Done) -> None:
-        """Transfers leadership to `target`, or to the most up-to-date member if it is empty.
+        """Transfers leadership to `target`, or to the fittest member if it is empty.
 
         Calls `done` with None on success, and with a `Refusal` otherwise.
         """
@@ -225,8 +225,23 @@ class Driver:
         if leading is None or not self.raft.is_leader or self.stopped:
             done(not_leading())
             return
-        self.consensus.transfer.begin(target, leading, self._loop.time(), done)
+        transfer = self.consensus.transfer
+        now = self._loop.time()
+        refusal = transfer.refusal_of_unfit(target, leading, now)
+        if refusal is not None:
+            done(refusal)
+            return
+        transfer.begin(target, leading, now, done)
         self.wake()
+
+    def reconsider_leading(self) -> None:
+        """Starts a transfer if this node leads and another member is fitter.
+
+        Each whole round does that too, but commands that arrive before it would not be held.
+        """
+        if self.consensus.leading is not None and not self.stopped:
+            self.consensus.succession.turn(self.consensus.leading, self._loop.time())
+            self.wake()
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
         """Starts adding or removing a member, or reports the progress of that change."""

@@ -108,6 +108,8 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
         behind_ms=None if running is None else running.consensus.lag.behind_ms,
         is_behind=running is not None and running.consensus.lag.is_behind,
         wants_snapshot=running is not None and running.wants_snapshot(),
+        is_full=replica.is_full(),
+        is_damaged=running is not None and running.is_damaged,
     )
 
 
@@ -140,7 +142,7 @@ def _own_condition(
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
         return Condition.STOPPING, ""
-    if replica.growth_refused() is not None:
+    if replica.is_full():
         return Condition.DISK_FULL, ""
     return "", ""
 

@@ -22,6 +22,7 @@ from cluster.replication.raft.changes import Changes
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.digests import Digests
 from cluster.replication.raft.elections import Elections
+from cluster.replication.raft.fitness import Fitness, Ranking
 from cluster.replication.raft.following import Following
 from cluster.replication.raft.lag import Lag
 from cluster.replication.raft.leading import Leading, Read, StateDiverged
@@ -44,15 +45,14 @@ from cluster.replication.raft.messages import (
 )
 from cluster.replication.raft.outbox import Outbox
 from cluster.replication.raft.raft import LEADER, Raft
-from cluster.replication.raft.transfer import Transfer, best
+from cluster.replication.raft.succession import Succession
+from cluster.replication.raft.transfer import Transfer
 from taskq.errors import ErrorCode
 
 log = structlog.get_logger(__name__)
 
 # A leader steps down after this many election timeouts without hearing from a majority (rule A6).
 FALLBACK = 1.5
-# A new leader has this many election timeouts to apply its log, before it hands over (rule A7).
-APPLYING_TIMEOUTS = 0.5
 # Messages whose term is further ahead than this are ignored. An election raises the term only by
 # one, so they come from a bug or an intruder. With this limit, an intruder would need 2**31
 # messages to reach the highest 63-bit term.
@@ -72,6 +72,7 @@ class Consensus:
     - `on_members`: called when a membership change starts, advances or is applied.
     - `unfit`, `announced`, `failure`: describe a node that is being added. They return why its
       version is incompatible, its reported address, and its last connection error. See `Changes`.
+    - `own_disk`, `reported`: return the fitness of this node's disk and of a peer. See `Ranking`.
     """
 
     def __init__(
@@ -92,6 +93,8 @@ class Consensus:
         unfit: Callable[[str], str | None] = lambda peer_id: "",
         announced: Callable[[str], str] = lambda peer_id: "",
         failure: Callable[[str], str] = lambda peer_id: "",
+        own_disk: Callable[[], Fitness] = lambda: Fitness.HEALTHY,
+        reported: Callable[[str], Fitness] = lambda peer_id: Fitness.HEALTHY,
     ) -> None:
         self.raft = raft
         self._clock = clock
@@ -109,11 +112,12 @@ class Consensus:
             raft, self.outbox, rng, election_timeout_secs, now, self._elected
         )
         self.leading: Leading | None = None  # None unless this node is the leader
-        self._elected_at = 0.0  # when this node last won an election
         self.lag = Lag()
         self.on_leading_ended: Callable[[], None] = lambda: None
         self.on_term: Callable[[int], None] = lambda term: None
-        self.transfer = Transfer(raft, self.outbox, election_timeout_secs)
+        ranking = Ranking(raft, own_disk, reported)
+        self.transfer = Transfer(raft, self.outbox, ranking, election_timeout_secs)
+        self.succession = Succession(raft, ranking, self.transfer, election_timeout_secs)
         self.changes = Changes(raft, self.transfer, on_members, unfit, announced, failure)
         self._on_members = on_members
         # As of the last call of `on_members`: (version of the member list, whether it was applied).
@@ -255,7 +259,6 @@ class Consensus:
         """
         raft = self.raft
         raft.lead()
-        self._elected_at = self._now()
         elapsed_ms, wall_ms = self._stamps()
         # Continue from the previous leader's time (see "Time" in `cluster/DESIGN.md`).
         self._clock.lead(max(elapsed_ms, self.following.heard.elapsed_ms), wall_ms)
@@ -273,6 +276,7 @@ class Consensus:
             learners=self.changes.learners,
         )
         self.transfer.led(raft.node_id)
+        self.succession.elected(self._now())
         log.info("this node was elected leader", term=raft.term, index=raft.noop_index)
 
     def _end_leading(self) -> None:
@@ -382,29 +386,9 @@ class Consensus:
             self._resign()
             self.step_down()
             return
-        self._hand_over_if_applying(leading, now)
+        self.succession.turn(leading, now)
         self._clear_uncertainty()
         self.changes.turn(leading, now)
-
-    def _hand_over_if_applying(self, leading: Leading, now: float) -> None:
-        """Transfers leadership if this node is still applying its log, and another one is done.
-
-        An election compares only the stored entries, so its winner may need minutes before it can
-        serve. A member that has applied the first entry of this term can serve at once (rule A7).
-        """
-        raft = self.raft
-        is_applying = raft.applied_index < raft.noop_index - 1
-        has_time_left = now - self._elected_at < APPLYING_TIMEOUTS * self._timeout_secs
-        if not is_applying or has_time_left or self.transfer.holding:
-            return
-        target = best(leading)
-        if target and leading.peers[target].applied >= raft.noop_index:
-            log.info(
-                "this leader is still applying its log, and another member is ready to serve",
-                member=target,
-                entries_left=raft.noop_index - raft.applied_index,
-            )
-            self.transfer.begin(target, leading, now, lambda _refusal: None)
 
     def _clear_uncertainty(self) -> None:
         """Clears the flag of a leader with an uncertain log, once its term has a committed entry.

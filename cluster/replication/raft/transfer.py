@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 import structlog
 
+from cluster.replication.raft.fitness import Fitness, Ranking
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.messages import TimeoutNow
 from cluster.replication.raft.outbox import Outbox
@@ -31,34 +32,65 @@ RETRY_MS = 500
 # `TimeoutNow` is repeated at this interval, because a broken connection may lose it. Duplicates are
 # harmless: the target's campaign starts a new term, and messages of the old term are then ignored.
 AGAIN_SECS = 0.05
+# Why a member is refused as the target if another member is fitter. Each text follows its name.
+_UNFIT = {
+    Fitness.OUT_OF_SERVICE: "is about to stop, or its disk is failing",
+    Fitness.BEHIND: "is behind; try again when it has caught up",
+    Fitness.FULL: "has a full disk, and would refuse new tasks; free some space there first",
+    Fitness.DAMAGED: "has damaged data; try again when that has been replaced",
+}
 
 
 class Transfer:
     """Hands leadership to one member at a time, and gives up after `timeout_secs`."""
 
-    def __init__(self, raft: Raft, outbox: Outbox, timeout_secs: float) -> None:
+    def __init__(self, raft: Raft, outbox: Outbox, ranking: Ranking, timeout_secs: float) -> None:
         self._raft = raft
+        self._ranking = ranking
         self._outbox = outbox
         self._timeout_secs = timeout_secs
         self._target = ""
+        self._is_offer = False  # see `begin`
         self._deadline = math.inf  # when the transfer times out
         self._sent_index = 0  # the `last_index` in the latest `TimeoutNow`
-        self._repeat_at = math.inf  # when to repeat that message
+        self._repeat_at = math.inf  # when to repeat that message, or to ask for progress again
         self._deposed = False  # whether this node has lost its leadership since `begin`
-        self._done: Done | None = None  # None unless a transfer is in progress
+        self._waiting: list[Done] = []  # empty unless a transfer is in progress
 
     @property
     def holding(self) -> bool:
         """Whether a transfer is in progress, so that proposals must be held back."""
-        return self._done is not None
+        return bool(self._waiting)
 
-    def begin(self, target: str, leading: Leading, now: float, done: Done) -> None:
-        """Starts a transfer to `target`, or to the most up-to-date member if `target` is empty."""
-        if self._done is not None:
-            text = f"leadership is already being transferred to {self._target}"
-            done(refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS))
+    @property
+    def offered_to(self) -> str:
+        """The target of an offer that can still be withdrawn, or ""."""
+        return self._target if self.holding and self._is_offer and not self._sent_index else ""
+
+    def withdraw(self) -> None:
+        """Ends the offer that `offered_to` names, without calling its `done`."""
+        log.info("the transfer is withdrawn: its target is no longer fitter", to=self._target)
+        self._waiting.clear()
+        self._finish(None)
+
+    def begin(
+        self, target: str, leading: Leading, now: float, done: Done, *, is_offer: bool = False
+    ) -> None:
+        """Starts a transfer to `target`, or to the fittest peer if `target` is empty.
+
+        An *offer* is a transfer that nobody has asked for. Its target takes over only once it has
+        applied the whole log, and it can be withdrawn until then. A request that the current
+        transfer satisfies shares its outcome.
+        """
+        if self.holding:
+            if target in ("", self._target):
+                self._waiting.append(done)
+                self._is_offer = False
+            else:
+                text = f"leadership is already being transferred to {self._target}"
+                done(refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS))
             return
-        target = target or best(leading)
+        target = target or next(iter(self._ranking.successors(leading, now)), "")
         obstacle = _obstacle(self._raft, leading, target)
         if obstacle is not None:
             done(obstacle)
@@ -69,10 +101,22 @@ class Transfer:
             term=self._raft.term,
         )
         self._target = target
-        self._done = done
+        self._is_offer = is_offer
+        self._waiting = [done]
         self._sent_index = 0
         self._deposed = False
         self._deadline = now + self._timeout_secs
+
+    def refusal_of_unfit(self, target: str, leading: Leading, now: float) -> Refusal | None:
+        """Returns a refusal if `target` would have to hand the leadership on at once."""
+        ranking = self._ranking
+        fitness = ranking.reported(target)
+        others = [ranking.reported(peer_id) for peer_id in ranking.successors(leading, now)]
+        if fitness >= max([ranking.own(now), *others]):
+            return None
+        unfit = refuse(ErrorCode.WRONG_STATE, f"{target} {_UNFIT[fitness]}")
+        # The report of a member that cannot be reached may be old.
+        return _obstacle(self._raft, leading, target) or unfit
 
     def turn(self, now: float) -> None:
         """Fails the transfer if it has timed out. Call this regularly."""
@@ -87,7 +131,7 @@ class Transfer:
 
     def tell(self, leading: Leading, now: float) -> None:
         """Sends or repeats `TimeoutNow` once the target has the whole log."""
-        if self._done is None:
+        if not self.holding:
             return
         raft = self._raft
         if self._target not in leading.peers:
@@ -96,8 +140,14 @@ class Transfer:
         last = raft.last_index
         # A leader that is not ready has accepted no commands, so it owes no answers.
         owes_answers = raft.is_leader and raft.applied_index < last
-        if leading.peers[self._target].match < last or owes_answers:
+        target = leading.peers[self._target]
+        if target.match < last or owes_answers:
             self._repeat_at = math.inf
+        elif self._is_offer and target.applied < last:
+            # Only the reply to a heartbeat tells how much the target has applied.
+            if self._repeat_at == math.inf or now >= self._repeat_at:
+                self._repeat_at = now + AGAIN_SECS
+                leading.beat(now)
         elif self._sent_index != last or now >= self._repeat_at:
             self._sent_index = last
             self._repeat_at = now + AGAIN_SECS
@@ -114,7 +164,7 @@ class Transfer:
 
     def led(self, leader: str) -> None:
         """Ends the transfer, if this node was deposed and now learns that `leader` was elected."""
-        if self._done is None or not self._deposed:
+        if not self.holding or not self._deposed:
             return
         if leader == self._raft.node_id:
             text = "no other member took over, and this node is the leader again"
@@ -124,30 +174,17 @@ class Transfer:
 
     def give_up(self, code: ErrorCode, text: str) -> None:
         """Fails the current transfer, if there is one."""
-        if self._done is not None:
+        if self.holding:
             log.warning("no other member took over from this leader", to=self._target, reason=text)
             self._finish(refuse(code, text, RETRY_MS))
 
     def _finish(self, refusal: Refusal | None) -> None:
-        done = self._done
-        self._done = None
+        waiting = self._waiting
+        self._waiting = []
         self._deadline = math.inf
         self._repeat_at = math.inf
-        assert done is not None
-        done(refusal)
-
-
-def best(leading: Leading) -> str:
-    """Returns the id of the voting peer that has applied most, or "" if there is none."""
-    voting = leading.voting()
-    # `match` is the peer's last stored entry. `loss` is not 0 if the peer may have lost entries.
-    candidates = [
-        (peer.applied, peer.match, peer_id)
-        for peer_id, peer in leading.peers.items()
-        if peer_id in voting and not peer.loss and peer.stage is Stage.REPLICATE
-    ]
-    _, _, best_id = max(candidates, default=(0, 0, ""))
-    return best_id
+        for done in waiting:
+            done(refusal)
 
 
 def _obstacle(raft: Raft, leading: Leading, target: str) -> Refusal | None:

@@ -74,8 +74,8 @@ def test_a_member_with_a_full_disk_is_not_relied_on(cluster: LiveCluster) -> Non
         until(lambda: conditions(cluster.url, "role")[full] == "follower")
         assert TWO_SERVE in status(cluster.url)
         shown = CliRunner().invoke(cli, ["cluster", "transfer", full, "--url", cluster.url])
-        assert shown.exit_code == 0, shown.output
-        until(lambda: f"{full} is the leader, but its disk is full" in status(cluster.url))
+        assert shown.exit_code != 0
+        assert "full disk" in shown.output
     cluster.start([full])
     asyncio.run(cluster.whole())
 

@@ -22,6 +22,7 @@ from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import founders
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
+from cluster.replication.raft.fitness import Fitness
 from cluster.replication.raft.raft import REGULAR, Raft
 from cluster.replication.state.applier import Applier
 from cluster.storage.errors import StorageFailed
@@ -147,6 +148,8 @@ class Rig:
         self.lagging: list[str] = []  # the members that need a snapshot
         # The build that each other member has reported on its current connection.
         self.builds = dict.fromkeys(others, OWN_BUILD)
+        self.fitness = Fitness.HEALTHY  # that of this node's disk
+        self.reported: dict[str, Fitness] = {}  # what other members have said of their fitness
         self.wall_secs = WALL_START_SECS
         # The readings of the clock that limits how long a round applies entries.
         self.work_times = repeat(0.0)
@@ -194,6 +197,8 @@ class Rig:
             rng=random.Random(self._seed),
             on_lagging=self.lagging.append,
             unfit=lambda peer_id: unfit(peer_id, machine.level, self.builds),
+            own_disk=lambda: self.fitness,
+            reported=lambda peer_id: self.reported.get(peer_id, Fitness.HEALTHY),
         )
         self.driver = Driver(
             self.consensus,
