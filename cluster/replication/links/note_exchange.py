@@ -12,7 +12,6 @@ from cluster.replication.links.build import OtherVersionNeeded, refuse_cluster
 from cluster.replication.links.channels import NOTE
 from cluster.replication.links.environment import Network
 from cluster.replication.links.note import Note, decode_note, encode_note
-from cluster.replication.raft.fitness import Fitness
 from taskq.levels import Build
 from taskq.membership.condition import Condition
 
@@ -80,11 +79,6 @@ class NoteExchange:
         """Returns whether a peer has reported a new enough version on its current connection."""
         build = self.builds.get(peer_id)
         return build is not None and build.runs_floor()
-
-    def fitness(self, peer_id: str) -> Fitness:
-        """Returns the fitness that a peer has last reported, or HEALTHY if it has sent no note."""
-        note = self.latest.get(peer_id)
-        return Fitness.HEALTHY if note is None else note.fitness
 
     def receive(self, peer_id: str, payload: memoryview) -> None:
         """Stores a peer's note, and checks that this node supports the feature level in it."""

@@ -6,9 +6,14 @@ Every choice of a successor uses this ranking. An election does not: it compares
 from collections.abc import Callable
 from enum import IntEnum
 
+from cluster.replication.links.note import Note
+from cluster.replication.raft.lag import BEHIND_SECS
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.progress import Stage
 from cluster.replication.raft.raft import Raft
+from taskq.membership.condition import Condition
+
+_OUT_OF_SERVICE = frozenset({Condition.STOPPING, Condition.DISK_FAILED, Condition.DISK_STUCK})
 
 
 class Fitness(IntEnum):
@@ -26,6 +31,19 @@ def fitness_of_disk(*, is_full: bool, is_damaged: bool) -> Fitness:
     if is_full:
         return Fitness.FULL
     return Fitness.DAMAGED if is_damaged else Fitness.HEALTHY
+
+
+def reported_fitness(note: Note | None) -> Fitness:
+    """Returns the fitness of a note's sender. Without a note, no problem is known."""
+    if note is None:
+        return Fitness.HEALTHY
+    if note.condition in _OUT_OF_SERVICE:
+        return Fitness.OUT_OF_SERVICE
+    if (note.behind_ms or 0) > BEHIND_SECS * 1000:
+        return Fitness.BEHIND
+    # Version 0.6.0 reports a full disk only as its condition.
+    is_full = note.is_full or note.condition == Condition.DISK_FULL
+    return fitness_of_disk(is_full=is_full, is_damaged=note.is_damaged)
 
 
 class Ranking:
