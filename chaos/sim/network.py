@@ -245,8 +245,15 @@ class SimNetwork:
 
     def set_cluster(self, cluster_id: str) -> None:
         """As `PeerNetwork.set_cluster`."""
-        if cluster_id != self._own.cluster_id:
-            self._own = self._own._replace(cluster_id=cluster_id)
+        self._reconnect_as(self._own._replace(cluster_id=cluster_id))
+
+    def set_disk(self, disk_id: str) -> None:
+        """As `PeerNetwork.set_disk`."""
+        self._reconnect_as(self._own._replace(disk_id=disk_id))
+
+    def _reconnect_as(self, own: Introduction) -> None:
+        if own != self._own:
+            self._own = own
             for peer_id in sorted({*self._addresses, *self._admitted}):
                 self._hang_up(peer_id)
 
@@ -292,7 +299,8 @@ class SimNetwork:
         target = fabric.listening.get(self._addresses.get(peer_id, ""))
         if target is None or not target.admits(own):
             return None
-        if own.cluster_id != self._own.cluster_id or peer_id not in self._addresses:
+        has_old_ids = (own.cluster_id, own.disk_id) != (self._own.cluster_id, self._own.disk_id)
+        if has_old_ids or peer_id not in self._addresses:
             return None
         link = Link(self, target, own)
         link.source_open = link.target_open = True

@@ -175,6 +175,14 @@ class Driver:
             self._inbox.append((peer_id, message))
             self._schedule()
 
+    def note_disk(self, peer_id: str, disk_id: str) -> None:
+        """Records from which disk a peer's further messages come (rule A10)."""
+        disks = self.raft.roster.disks
+        if disks.get(peer_id) != disk_id:
+            disks[peer_id] = disk_id
+            # Waiting messages came from the previous disk, and must not count for this one.
+            self._inbox = [waiting for waiting in self._inbox if waiting[0] != peer_id]
+
     def receive_part(self, peer_id: str) -> None:
         """Records that part of a message has arrived.
 

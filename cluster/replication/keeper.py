@@ -11,6 +11,7 @@ Damaged data is *set aside*: it is no longer used, and the other members send a 
 | The folder is gone.              | A member retries until it is back. A single broker exits.  |
 | Data is damaged.                 | A member sets the data aside once no peer depends on it.   |
 |                                  | A single broker exits.                                     |
+| A newer disk has replaced this.  | A member sets the data aside once no peer depends on it.   |
 | A snapshot has arrived.          | The folder is reopened with the snapshot as its state.     |
 | The state differs from peers'.   | The log and the state are set aside, and the node exits.   |
 | Any other error occurs.          | The node exits.                                            |
@@ -470,6 +471,34 @@ class Keeper:
         await self.retries.until_done(self._directory.mark_log_lost)
         await self.retries.until_done(self._directory.mark_state_lost)
         raise error
+
+    # --- an older disk ----------------------------------------------------------------------------
+
+    def replace_older_disk(self) -> None:
+        """Sets the data aside if a newer disk has replaced this one. Called twice a second.
+
+        Unless the other members have a majority, the data stays in place for a recovery (rule A10).
+        """
+        core = self.core
+        membership = self.membership
+        if core is None or membership is None or not self._is_running(core):
+            return
+        if core.raft.is_superseded and membership.others_suffice():
+            self._open_again(self._reopen_without_older_disk)
+
+    async def _reopen_without_older_disk(self) -> None:
+        self._forget_bad_read()
+        await self._forget_transfer()
+        await self.retries.until_done(self._set_older_disk_aside)
+        await self.retries.until_done(self._open)
+
+    def _set_older_disk_aside(self) -> None:
+        kept = self._directory.set_disk_aside()
+        log.error(
+            "this node was started with an older disk. Its data was set aside, and the other"
+            " members will replace it. Check that the node always gets the same data folder",
+            kept=str(kept),
+        )
 
     # --- installing a snapshot --------------------------------------------------------------------
 

@@ -24,7 +24,6 @@ from cluster.replication.links.note import Note, Outside, holds_data
 from cluster.replication.members import member_messages
 from cluster.replication.members.advice import add_command, first_usable
 from cluster.replication.members.departure import Departure
-from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.members.voters import Voters, founders
 from cluster.replication.peer_trust import PeerTrust
 from cluster.replication.snapshots.accounted import AccountedIncoming
@@ -43,8 +42,8 @@ _OUTSIDE: dict[str, str] = {
     Outside.REMOVED: "this node was removed from the cluster and serves no clients: stop it",
     Outside.JOINING: "this node is not a member yet: it has no vote until it is added",
     Condition.SUPERSEDED: (
-        "this node has no vote, because its id now belongs to another disk: empty its data folder,"
-        " or reattach the newer disk"
+        "this node has no vote, because a newer disk has replaced this one. If that lasts, reattach"
+        " the newer disk, or empty the data folder"
     ),
 }
 
@@ -75,6 +74,7 @@ class Membership:
         on_wake: Callable[[float], None],
     ) -> None:
         self._group = group
+        self._directory = directory
         self._on_peer_lost = on_peer_lost
         self._on_wake = on_wake
         self._loop = asyncio.get_running_loop()
@@ -268,11 +268,9 @@ class Membership:
         if waits := self.waits:
             return Outside.JOINING, waits
         core = self._core
-        if core is None or core.raft.journal.flag or not core.raft.is_member:
+        if core is None or not core.raft.is_member:
             return "", ""
-        if core.raft.loss:
-            # `loss` is nonzero if this node may not vote. A flag was ruled out above. The only
-            # other cause is that this node's id was added again, with a newer disk.
+        if core.raft.is_superseded or (core.raft.loss and not core.raft.journal.flag):
             return Condition.SUPERSEDED, ""
         return "", ""
 
@@ -368,7 +366,7 @@ class Membership:
         grace_ends_at = graces.get(peer_id, 0.0)  # the default is a time in the past
         grace_secs = grace_ends_at - self._loop.time()
         grace_ms = max(int(grace_secs * 1000), 0)
-        message = MemberMessage(address, known.entry, list(known.members), grace_ms)
+        message = member_messages.report_of(known, address, grace_ms)
         self.links.send(MEMBERS, peer_id, member_messages.encode(message))
 
     def _receive_members(self, peer_id: str, payload: memoryview) -> None:
@@ -384,16 +382,21 @@ class Membership:
         self.links.addresses.welcome(peer_id, message.address)
         if self._trust.trusts(peer_id):
             self.departure.grant(peer_id, message.grace_ms / 1000, self._loop.time())
-        self._trust.hear(peer_id, message.entry, message.members)
+        self._trust.hear(peer_id, member_messages.voters_in(message))
+        if self._core is not None:
+            self._dismiss(self._core)  # before a snapshot can replace the state of an older disk
         if self._trust.known.entry != self._sent_list_index:
             self._changed()
 
     def _dismiss(self, core: Core) -> None:
-        """Takes this node's vote away if the newest committed member list excludes it."""
+        """Takes this node's vote away if the newest committed list excludes it, or its disk."""
         roster = core.raft.roster
         known = self._trust.known
-        if known.entry >= roster.newest.entry and self._group.node_id not in known.members:
+        own = known.members.get(self._group.node_id)
+        if own is None and known.entry >= roster.newest.entry:
             roster.dismissed(known.entry)
+        elif own is not None and own.disk not in ("", roster.own_disk):
+            roster.superseded(known.entry)
 
     # --- the core ---------------------------------------------------------------------------------
 
@@ -406,6 +409,10 @@ class Membership:
         """Uses this core from now on."""
         self._core = core
         self._trust.core = core
+        own_disk = self._directory.identity.disk_id  # it changes if the log was replaced
+        core.raft.roster.disks = {**self.links.disks, self._group.node_id: own_disk}
+        self.links.set_disk(own_disk)
+        self._dismiss(core)
         self._changed()
 
     def detach(self) -> None:
@@ -423,7 +430,8 @@ class Membership:
 
     def _receive_snapshot(self, peer_id: str, payload: memoryview) -> None:
         core = self._core
-        if core is not None and core.exchange is not None:
+        # An older disk takes no snapshot, because its state must be set aside and not replaced.
+        if core is not None and core.exchange is not None and not core.raft.is_superseded:
             core.exchange.receive(peer_id, bytes(payload), core.raft.term)
 
     def others_suffice(self) -> bool:
@@ -467,6 +475,9 @@ class Membership:
                 core.consensus.link_down(peer_id)
             else:
                 core.consensus.silence(peer_id)
+                # A new incoming connection is reported as the end of the previous one.
+                if peer_id in self.links.disks:
+                    core.driver.note_disk(peer_id, self.links.disks[peer_id])
             core.driver.wake()
             if core.exchange is not None:
                 core.exchange.peer_lost(peer_id)

@@ -19,7 +19,7 @@ See rule A10 in `cluster/DESIGN.md`.
 from collections.abc import Callable, Iterable
 
 from cluster.replication.core import Core
-from cluster.replication.members.voters import Voters, founders
+from cluster.replication.members.voters import Voters
 
 
 class PeerTrust:
@@ -63,10 +63,8 @@ class PeerTrust:
         self._reported = self.known
         self.core = None
 
-    def hear(self, peer_id: str, entry: int, members: Iterable[str]) -> None:
-        """Records the committed member list that a peer reports. `entry` is its log index."""
-        # `founders` only serves to build a member list from plain ids.
-        reported = founders(members)._replace(entry=entry)
+    def hear(self, peer_id: str, reported: Voters) -> None:
+        """Records the committed member list that a peer reports."""
         if reported.members:
             self._reported_by[peer_id] = reported
             self.update()

@@ -42,8 +42,8 @@ _VOTELESS = (Condition.LOST_LOG, Condition.SUPERSEDED)
 _DESCRIPTIONS: dict[str, str] = {
     Condition.LOST_LOG: "lost its log: it has no vote until it has caught up",
     Condition.SUPERSEDED: (
-        "has no vote, because its id now belongs to another disk: empty its data folder, or"
-        " reattach the newer disk"
+        "has no vote, because a newer disk has replaced its present one. If that lasts, reattach"
+        " the newer disk, or empty its data folder"
     ),
     Condition.DISK_FAILED: "is reopening its data folder after a disk failure",
     Condition.DISK_STUCK: "its disk is not responding",

@@ -30,9 +30,11 @@ from cluster.storage.errors import (
 )
 from cluster.storage.folder.files import (
     SET_ASIDE,
+    free_name,
     is_missing,
     is_missing_or_empty,
     is_there,
+    make_directory,
     set_aside,
     sync_directory,
 )
@@ -242,6 +244,28 @@ class DataDirectory:
         self._remember_log()
         return None if is_missing(self.state) else self.set_aside(self.state.name)
 
+    def set_disk_aside(self) -> Path:
+        """Moves all data into a folder below `set-aside/`, which is a complete data folder.
+
+        The stores must be closed. Returns the new folder. Raises StorageFailed.
+        """
+        self._remember_log()
+        try:
+            make_directory(self.path / SET_ASIDE)
+            kept = free_name(self.path / SET_ASIDE, "older-disk")
+            make_directory(kept)
+            write_identity(kept / IDENTITY_NAME, self.identity)
+            # The state goes first. If a crash left it without its log, a snapshot would replace it.
+            for path in (self.state, self.log, self.witness):
+                if not is_missing(path):
+                    path.rename(kept / path.name)
+                    sync_directory(kept)
+                    sync_directory(self.path)
+        except OSError as error:
+            raise StorageFailed(f"setting the data of {self.path} aside failed: {error}") from error
+        self._last_log = None
+        return kept
+
     def begin_state(self, index: int, terms: tuple[int, int], digest: int) -> IncomingState:
         """Starts receiving a snapshot of the state, and deletes any unfinished earlier snapshot.
 
@@ -379,7 +403,10 @@ class DataDirectory:
                 raise OtherNode(f"it belongs to {found.node_id} of cluster {found.cluster_id}")
             # If the new folder has no log, the log must count as lost rather than new. A node
             # that lost its log may not vote (rule A8 in `cluster/DESIGN.md`).
-            self.update_identity(self.identity.with_log())
+            identity = self.identity.with_log()
+            if found is not None:
+                identity = replace(identity, disk_id=found.disk_id)  # it may be an older disk
+            self.update_identity(identity)
         except BaseException:
             lock.release()
             held.release()

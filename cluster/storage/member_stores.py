@@ -73,6 +73,7 @@ def open_members(directory: DataDirectory, *, listed: bool) -> MemberStores:
         flags = {NON_VOTING_FLAG: new_flag_id()} if plan.non_voting else {}
         if plan.log is Step.RENEW:
             set_aside_paths += directory.set_log_aside()
+            directory.update_identity(directory.identity.with_new_disk_id())
         LogStore.create(directory.log, directory.witness, flags)
     if plan.state is not Step.KEEP:
         if plan.state is Step.RENEW:

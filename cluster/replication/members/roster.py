@@ -7,6 +7,7 @@ At startup, the roster reads the entries that are not applied yet. After that, t
 (`LogJournal`) notifies the roster of every append and truncation.
 """
 
+from collections.abc import Mapping
 from typing import Protocol
 
 from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_entry
@@ -14,6 +15,8 @@ from cluster.storage.log.flags import is_kept
 from taskq.limits import MIB
 
 _NOBODY = Voter()  # the default for a node that is not in the member list
+# The loss of a member that has no flag, but runs on another disk than the member list names.
+OTHER_DISK = -1
 # How much of the log is read at once, at the start.
 READ_COUNT = 256
 READ_SIZE = 4 * MIB
@@ -38,11 +41,19 @@ class RosterLog(Protocol):
 class Roster:
     """Knows the current members and the size of their majority.
 
-    `base` is the member list in the applied state, or else the list of founding members.
+    - `base`: the member list in the applied state, or else the list of founding members.
+    - `configured`: the addresses in this node's `raft.peers`.
     """
 
-    def __init__(self, node_id: str, base: Voters) -> None:
+    def __init__(
+        self, node_id: str, base: Voters, configured: Mapping[str, str] | None = None
+    ) -> None:
         self._node_id = node_id
+        self._configured = configured or {}
+        # The disk on which each node runs, this one included. A peer tells it when it connects.
+        self.disks: dict[str, str] = {}
+        # The index of a committed list that, according to a peer, names another disk for this node.
+        self._superseded_index = 0
         self._lists = [base]  # all known member lists, oldest first
         # The log index at which this node was removed according to a peer, or 0. This node's own
         # log may not have that entry yet.
@@ -66,6 +77,13 @@ class Roster:
             if voters.entry <= index:
                 return voters
         return self._lists[0]
+
+    def with_addresses(self) -> dict[str, Voter]:
+        """Returns the newest members. Those without a stored address get that of `raft.peers`."""
+        return {
+            node_id: voter._replace(address=voter.address or self._configured.get(node_id, ""))
+            for node_id, voter in self.newest.members.items()
+        }
 
     def was_member(self, node_id: str) -> bool:
         """Returns whether the node is in any known member list."""
@@ -110,6 +128,13 @@ class Roster:
             self.dismissed_index = index
             self._refresh()
 
+    def superseded(self, index: int) -> None:
+        """Records a peer's report that the entry `index` names another disk for this node.
+
+        As with `dismissed`, the node believes this until its own log has that list or a later one.
+        """
+        self._superseded_index = max(self._superseded_index, index)
+
     def truncated(self, index: int) -> None:
         """Discards the member lists at `index` and later, because the log was truncated there."""
         # The first list is `base`, which is never discarded.
@@ -118,8 +143,20 @@ class Roster:
             self._lists[1:] = kept
             self._refresh()
 
+    @property
+    def own_disk(self) -> str:
+        """The id of this node's disk."""
+        return self.disks.get(self._node_id, "")
+
+    def is_on_other_disk(self, node_id: str) -> bool:
+        """Returns whether the member list names another disk than the one that the node runs on."""
+        if node_id == self._node_id and self._superseded_index > self.newest.entry:
+            return True
+        named_disk = self.newest.members.get(node_id, _NOBODY).disk
+        return bool(named_disk) and named_disk != self.disks.get(node_id)
+
     def loss_of(self, node_id: str, flag: int) -> int:
-        """Returns the flag that restricts a node's vote, or 0 if the node may vote normally.
+        """Returns the number of the loss that restricts a node's vote, or 0 if there is none.
 
         A *flag* is a random number that a node stores when its log is new or has lost entries (rule
         A8). The argument `flag` is the number that the node reports, or 0 if it has none.
@@ -128,12 +165,9 @@ class Roster:
         it does not restrict the vote.
         """
         flag_when_added = self.newest.members.get(node_id, _NOBODY).flag
-        if flag == flag_when_added:
-            return 0
-        if flag:
+        if flag and flag != flag_when_added:
             return flag
-        if is_kept(flag_when_added):
-            # `is_kept` means that the node's version keeps this flag on its disk permanently. The
-            # node reports no flag, so it is not running on the disk with which it was added.
-            return flag_when_added
-        return 0
+        # `is_kept` means that the node's version keeps the flag on its disk permanently. If the
+        # node reports none, it is not running on the disk with which it was added.
+        lacks_its_flag = not flag and is_kept(flag_when_added)
+        return OTHER_DISK if lacks_its_flag or self.is_on_other_disk(node_id) else 0

@@ -261,8 +261,15 @@ class PeerNetwork:
 
     def set_cluster(self, cluster_id: str) -> None:
         """Sets this node's cluster id, and reconnects to all peers with it."""
-        if cluster_id != self._own.cluster_id:
-            self._own = self._own._replace(cluster_id=cluster_id)
+        self._reconnect_as(self._own._replace(cluster_id=cluster_id))
+
+    def set_disk(self, disk_id: str) -> None:
+        """Sets this node's disk id, and reconnects to all peers with it."""
+        self._reconnect_as(self._own._replace(disk_id=disk_id))
+
+    def _reconnect_as(self, own: Introduction) -> None:
+        if own != self._own:
+            self._own = own
             for peer_id in {*self._diallers, *self._listener.heard()}:
                 self._hang_up(peer_id)
 
@@ -356,9 +363,10 @@ class PeerNetwork:
     # --- called by the links ----------------------------------------------------------------------
 
     def _connected(self, link: SendingLink) -> None:
-        # The dial may have begun before the peer was removed, or before the cluster id was known.
-        other_cluster = link.own.cluster_id != self._own.cluster_id
-        if self._stopped or other_cluster or link.peer_id not in self._diallers:
+        # The dial may have begun before the peer was removed, or before this node's ids changed.
+        own = self._own
+        has_old_ids = (link.own.cluster_id, link.own.disk_id) != (own.cluster_id, own.disk_id)
+        if self._stopped or has_old_ids or link.peer_id not in self._diallers:
             link.abort()
             return
         self._ready[link.peer_id] = link

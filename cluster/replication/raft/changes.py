@@ -27,6 +27,7 @@ from cluster.replication.members.advice import add_command, unreached_text
 from cluster.replication.members.founding_record import MEMBER_COUNT_MAX
 from cluster.replication.members.voters import Voter
 from cluster.replication.peers.names import parse_address
+from cluster.replication.raft.disks import name_disks
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.progress import Stage
 from cluster.replication.raft.raft import Raft
@@ -127,8 +128,7 @@ class Changes:
         self, node_id: str, address: str, leading: Leading, now: float
     ) -> MemberChange | Refusal:
         """Starts adding a node, or reports the progress."""
-        newest = self._raft.roster.newest
-        voter = newest.members.get(node_id)
+        voter = self._raft.roster.with_addresses().get(node_id)
         if voter is not None:
             if address != voter.address:
                 return refuse(
@@ -165,7 +165,7 @@ class Changes:
             return refuse(
                 ErrorCode.INVALID_REQUEST, f"{error}: expected the HOST:PORT of its Raft port"
             )
-        members = self._raft.roster.newest.members
+        members = self._raft.roster.with_addresses()
         for other, voter in members.items():
             if voter.address == address:
                 return refuse(ErrorCode.ALREADY_EXISTS, f"{address} is the address of {other}")
@@ -219,12 +219,17 @@ class Changes:
     def _report(self, node_id: str, stage: ChangeStage, lag: int | None = None) -> MemberChange:
         rows = [
             [member_id, voter.address]
-            for member_id, voter in self._raft.roster.newest.members.items()
+            for member_id, voter in self._raft.roster.with_addresses().items()
         ]
         return MemberChange(node_id, stage.value, lag, rows)
 
+    @property
+    def _may_propose(self) -> bool:
+        """Whether neither a change of the member list nor a leadership transfer is in progress."""
+        return self._raft.members_settled and not self._transfer.holding
+
     def turn(self, leading: Leading, now: float) -> None:
-        """Advances the current change and expires grace periods.
+        """Advances the current change, records new disks, and expires grace periods.
 
         The node's replication loop calls this regularly.
         """
@@ -232,11 +237,11 @@ class Changes:
         learner = self.learner
         if self.graces:
             self.graces = {member_id: end for member_id, end in self.graces.items() if end > now}
-        # `holding` is true while a leadership transfer is in progress.
-        may_propose = raft.members_settled and not self._transfer.holding
+        if self._may_propose:
+            name_disks(raft, leading)
         # `_handed_over` stores the term if this leader is to be removed and no member took over.
         must_remove_itself = self._remove_itself == raft.term
-        if must_remove_itself and may_propose:
+        if must_remove_itself and self._may_propose:
             self._remove_itself = 0
             if self._loses_quorum(raft.node_id, leading) is None:
                 self._take_out(raft.node_id, leading, now)
@@ -273,11 +278,11 @@ class Changes:
             learner.caught_up_since = None
         elif learner.caught_up_since is None:
             learner.caught_up_since = now
-        elif now - learner.caught_up_since >= HELD_SECS and may_propose:
+        elif now - learner.caught_up_since >= HELD_SECS and self._may_propose:
             # A node with a new log reports a random number, which the leader keeps in `peer.loss`.
             # The member list records that number to recognize the node's disk.
             voter = Voter(learner.address, peer.loss)
-            self._propose({**raft.roster.newest.members, node_id: voter}, leading, now)
+            self._propose({**raft.roster.with_addresses(), node_id: voter}, leading, now)
 
     def _propose(self, members: dict[str, Voter], leading: Leading, now: float) -> None:
         members = {member_id: members[member_id] for member_id in sorted(members)}
@@ -325,7 +330,7 @@ class Changes:
 
     def _take_out(self, node_id: str, leading: Leading, now: float) -> None:
         """Proposes a member list without `node_id`."""
-        members = self._raft.roster.newest.members
+        members = self._raft.roster.with_addresses()
         remaining = {
             member_id: voter for member_id, voter in members.items() if member_id != node_id
         }

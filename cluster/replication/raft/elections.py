@@ -269,8 +269,8 @@ class Elections:
             return
         # Despite its name, `reply.loss` holds the sender's flag.
         loss = raft.roster.loss_of(peer_id, reply.loss)
-        if loss and not reply.uncertain:
-            return  # a member that has lost its log has no vote
+        if (loss and not reply.uncertain) or raft.roster.is_on_other_disk(peer_id):
+            return  # a member that has lost its log or its disk has no vote
         self._pre_votes[peer_id] = bool(loss)
         if self._enough(self._pre_votes):
             self.campaign()
@@ -301,7 +301,7 @@ class Elections:
             return
         # Despite its name, `reply.loss` holds the sender's flag.
         loss = raft.roster.loss_of(peer_id, reply.loss)
-        if loss and not reply.uncertain:
-            return  # a member that has lost its log has no vote
+        if (loss and not reply.uncertain) or raft.roster.is_on_other_disk(peer_id):
+            return  # a member that has lost its log or its disk has no vote
         self._votes[peer_id] = loss
         self._lead_if_elected()

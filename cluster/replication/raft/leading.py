@@ -21,6 +21,7 @@ from math import inf
 
 import structlog
 
+from cluster.replication.members.roster import OTHER_DISK
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.digests import Digests
 from cluster.replication.raft.followers import Followers
@@ -299,8 +300,8 @@ class Leading:
             clear_index = 0  # 0 tells the peer to keep its flag
             if peer.loss and raft.commit_index >= peer.clear_index:
                 clear_index = peer.clear_index
-            if peer_id not in raft.others:
-                clear_index = 0  # a non-member keeps its flag
+            if peer_id not in raft.others or raft.must_name(peer_id, peer.disk):
+                clear_index = 0  # the flag stays until the member list names the node and its disk
             beat = LeaderHeartbeat(
                 term=raft.term,
                 loss=raft.flag,
@@ -384,12 +385,14 @@ class Leading:
         The leader appends a no-op entry, and the peer counts again once it has that entry (rule
         A8).
 
-        A member may also be running on an older disk than the one that it was added with. Then it
-        reports no flag, but `loss_of` detects a loss. Such a member never counts again with that
-        disk (rule A10).
+        A member on an older disk reports no loss, but `loss_of` detects one. Such a member never
+        counts again with that disk (rule A10).
         """
+        roster = self._raft.roster
+        disk = roster.disks.get(peer_id, "")
+        loss = roster.loss_of(peer_id, flag)
         peer.flag = flag
-        loss = self._raft.roster.loss_of(peer_id, flag)
+        peer.disk = disk
         if loss == peer.loss:
             return
         peer.loss = loss
@@ -397,10 +400,10 @@ class Leading:
             # A non-member has no vote to lose, so it only needs the log again.
             if loss:
                 peer.forget(self._journal.last_index + 1)
-        elif loss and not flag:  # the member runs on an older disk
+        elif loss == OTHER_DISK:
             log.error(
-                "a member is running with an older disk than the one it was added with, so it has"
-                " no vote: empty its data folder, or reattach the newer disk",
+                "a member is running with an older disk, so it has no vote. Do not stop another"
+                " member until it is healthy again",
                 member=peer_id,
             )
             peer.forget(self._journal.last_index + 1)

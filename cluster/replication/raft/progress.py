@@ -43,6 +43,7 @@ class Progress:
         "caught_up_at",
         "clear_index",
         "connected",
+        "disk",
         "flag",
         "heard_at",
         "in_flight",
@@ -91,6 +92,8 @@ class Progress:
         # A node that loses entries stores a random number, its *flag*, until it has caught up.
         # This is the flag in the peer's last reply.
         self.flag = 0
+        # The disk from which that reply came, or "" before the first reply.
+        self.disk = ""
         # Identifies the loss that keeps the peer from voting, or 0. See `Roster.loss_of`.
         self.loss = 0
         # The index of the entry that the peer must have before it may clear its flag.

@@ -33,6 +33,7 @@ from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_en
 from cluster.replication.raft import command_codec
 from cluster.replication.raft.majority import reached_by
 from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG
+from taskq.levels import NAMED_DISKS
 from taskq.limits import FRAME_SIZE_MAX, MIB
 
 syncobj.pickle = command_codec  # so that no log entry is ever unpickled (rule A1)
@@ -82,6 +83,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     - `roster`: the member list from the state. Newer lists are read from the log.
     - `on_voters`: applies a member list.
     - `in_group`: false for a single broker.
+    - `level`: returns the feature level of the applied state.
     - `clock`: returns a monotonic time in seconds.
 
     Raises `LogConflict` if a single broker's log and state do not belong together.
@@ -124,11 +126,13 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         roster: Roster,
         on_voters: Callable[[Voters], None] = lambda voters: None,
         in_group: bool = True,
+        level: Callable[[], int],
         clock: Callable[[], float] = monotonic,
     ) -> None:
         self._on_entry = on_entry
         self._on_voters = on_voters
         self.in_group = in_group
+        self._level = level
         self._on_applied = on_applied
         self._clock = clock
         self.node_id = node_id
@@ -236,14 +240,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     @property
     def loss(self) -> int:
-        """The number of the flag that restricts this node's vote, or 0 if it may vote normally.
+        """The number of the loss that restricts this node's vote, or 0 if it may vote normally.
 
-        Every node is added to the cluster with a non-voting flag, because its log is new. The
-        member list records that flag's number. A member with this first flag may vote normally.
-
-        The node also keeps the number on its disk. Suppose that a node is removed, is added again
-        with a new disk, and is then started with the old disk. The old disk lacks the recorded
-        number, so the node must not vote. The result is then the recorded number (rule A10).
+        See `Roster.loss_of`.
         """
         if not self.is_member:
             return self.journal.flag
@@ -268,7 +267,16 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         flags = self.journal.flags
         # The vote is restricted, and the uncertain flag is set without the non-voting flag.
         unsure = bool(self.loss) and UNCERTAIN_FLAG in flags and NON_VOTING_FLAG not in flags
-        return unsure and self._has_newest_members()
+        return unsure and self._has_newest_members() and not self.is_superseded
+
+    @property
+    def is_superseded(self) -> bool:
+        """Whether this node runs on a disk that a newer one has replaced (rule A10).
+
+        A new disk is not in the member list either, but it has the non-voting flag.
+        """
+        is_new = NON_VOTING_FLAG in self.journal.flags
+        return not is_new and self.roster.is_on_other_disk(self.node_id)
 
     def _has_newest_members(self) -> bool:
         """Returns whether this node still has the newest member list that it ever stored.
@@ -290,6 +298,13 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         The leader must be ready, and must have applied the previous change.
         """
         return self.is_leader and self.roster.newest.entry <= self.applied_index
+
+    def must_name(self, node_id: str, disk: str) -> bool:
+        """Returns whether the node is a member whose disk the member list has yet to name."""
+        voter = self.roster.newest.members.get(node_id)
+        if voter is None or not disk or disk == voter.disk:
+            return False
+        return bool(voter.disk) or self._level() >= NAMED_DISKS
 
     @property
     def is_leaving(self) -> bool:

@@ -26,7 +26,8 @@ class Identity:
     node_id: str
     # The id of the cluster. It is empty while the node waits to found a cluster with other nodes.
     cluster_id: str
-    # A random id that distinguishes this folder from other folders that the node has had.
+    # A random id that distinguishes this folder from other folders that the node has had. A member
+    # gets a new one whenever it loses its log, so that earlier copies of the folder differ too.
     disk_id: str
     # Whether the folder has ever had a log. If so, a missing log means that data was lost.
     log_created: bool = False
@@ -40,6 +41,10 @@ class Identity:
     def with_log(self) -> Identity:
         """Returns a copy with `log_created` set."""
         return replace(self, log_created=True)
+
+    def with_new_disk_id(self) -> Identity:
+        """Returns a copy with another random disk id."""
+        return replace(self, disk_id=uuid.uuid4().hex)
 
 
 def new_identity(node_id: str) -> Identity:

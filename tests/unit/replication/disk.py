@@ -4,6 +4,7 @@ Only completed writes survive a simulated crash. As in the real stores, log batc
 `plan_batch`, and a handle is unusable after a failure.
 """
 
+import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
 
@@ -25,6 +26,7 @@ class Disk:
     """The stored log and state. `history` keeps every entry that was ever written, for checks."""
 
     def __init__(self) -> None:
+        self.id = uuid.uuid4().hex
         self.records: dict[bytes, bytes] = {}
         self.head = Head(1)
         self.batches = 0

@@ -57,6 +57,7 @@ class Group:
                 transmit=lambda to, data, sender=node_id: self._transmit(sender, to, data),  # type: ignore[misc]
             )
         for sender, receiver in self.queues:
+            self.nodes[receiver].driver.note_disk(sender, self.nodes[sender].disk.id)
             self.nodes[sender].consensus.link_up(receiver)
         for node in self.nodes.values():
             node.driver.start()
@@ -153,6 +154,7 @@ class Group:
             return
         self.closed.discard((sender, receiver))
         self.nodes[receiver].consensus.silence(sender)  # This ends the older connection.
+        self.nodes[receiver].driver.note_disk(sender, self.nodes[sender].disk.id)
         self.nodes[sender].consensus.link_up(receiver)
         self.nodes[sender].driver.wake()
 

@@ -183,8 +183,10 @@ class Rig:
             roster=Roster(self.node_id, voters),
             on_voters=self.applier.set_voters,
             in_group=bool(self.others),
+            level=lambda: self.applier.machine.level,
             clock=lambda: next(self.work_times),
         )
+        self.raft.roster.disks[self.node_id] = self.disk.id
         machine = self.applier.machine
         clock = ClusterClock(self.loop.time, lambda: self.wall_secs)
         self.consensus = Consensus(

@@ -34,6 +34,9 @@ class Network:
     def set_peers(self, addresses: Any, *_: Any) -> None:
         self.dialled = addresses
 
+    def set_disk(self, disk_id: str) -> None:
+        self.disk_id = disk_id
+
     def expect_stop(self, *_: Any) -> None:
         pass
 

@@ -5,7 +5,7 @@ import copy
 
 from structlog.testing import capture_logs
 
-from cluster.replication.members.roster import Roster
+from cluster.replication.members.roster import OTHER_DISK, Roster
 from cluster.replication.members.voters import Voter, Voters
 from cluster.storage.log.flags import (
     ID_MAX,
@@ -174,7 +174,7 @@ def test_flags_that_older_versions_made_say_nothing_of_a_disk() -> None:
     members = {"n2": Voter("h:2", 77), "n3": Voter("h:3", FLAG)}
     roster = Roster("n1", Voters(5, members))
     assert [roster.loss_of("n2", flag) for flag in (0, 77, FLAG)] == [0, 0, FLAG]
-    assert [roster.loss_of("n3", flag) for flag in (0, FLAG, LATER)] == [FLAG, 0, LATER]
+    assert [roster.loss_of("n3", flag) for flag in (0, FLAG, LATER)] == [OTHER_DISK, 0, LATER]
 
 
 def test_ids_of_flags() -> None:

@@ -51,8 +51,8 @@ def test_anything_else_is_refused(body: object) -> None:
 
 
 def test_a_newer_format_is_named() -> None:
-    with pytest.raises(ValueError, match="format 2; this version reads 1"):
-        decode_record(msgpack.packb([2, 5, []]))
+    with pytest.raises(ValueError, match="format 3; this version reads 1 to 2"):
+        decode_record(msgpack.packb([3, 5, []]))
 
 
 def test_the_newest_set_of_the_log_counts_committed_or_not() -> None:
