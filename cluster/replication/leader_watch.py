@@ -1,6 +1,7 @@
 """Logs an error when this node has known no Raft leader for several seconds.
 
-The message names the missing members. It is repeated once a minute, and whenever they change.
+The message names the missing members. It is repeated once a minute, and whenever the kind of
+their problem changes.
 """
 
 from collections.abc import Callable
@@ -39,7 +40,7 @@ class LeaderWatch:
     def __init__(self, status: Callable[[], ClusterStatus], now: float) -> None:
         self._status = status
         self._since = now  # when a leader was last known
-        self._missing = ""  # the missing members that were logged last
+        self._problems: set[tuple[str, str, str]] = set()  # see `_problems`; as logged last
         self._logged_at: float | None = None  # when the current outage was last logged
         self._checked_at = now
         self._is_new = True  # true until this process has known a leader
@@ -80,15 +81,15 @@ class LeaderWatch:
             return
         if self._is_starting(members, now):
             return
-        missing_members = missing(members) or "none: an election is in progress"
+        problems = _problems(members)
         if (
             self._logged_at is not None
-            and missing_members == self._missing
+            and problems == self._problems
             and now - self._logged_at < AGAIN_SECS
         ):
             return
         self._logged_at = now
-        self._missing = missing_members
+        self._problems = problems
         # `COUNTED` has the roles in which a member can currently vote.
         counted = sum(1 for member in members if member.role in COUNTED)
         advice = {"remedy": REMEDY} if counted < majority(members) else {}
@@ -97,7 +98,7 @@ class LeaderWatch:
             for_secs=round(now - self._since, 1),
             available=f"{counted} of {len(voters(members))} members",
             needed=majority(members),
-            missing=missing_members,
+            missing=missing(members) or "none: an election is in progress",
             **advice,
         )
 
@@ -120,3 +121,15 @@ class LeaderWatch:
         if text not in self._logged_delays:
             self._logged_delays.add(text)
             log.info(text, members=members)
+
+
+def _problems(members: list[MemberView]) -> set[tuple[str, str, str]]:
+    """Returns (id, role, condition) of each member that cannot vote.
+
+    The description is left out, because it may contain a duration that grows with every check.
+    """
+    return {
+        (member.node_id, member.role, member.condition)
+        for member in voters(members)
+        if member.role not in COUNTED
+    }

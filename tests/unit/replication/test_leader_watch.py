@@ -60,6 +60,16 @@ def test_it_is_said_once_and_again_after_a_while() -> None:
     assert cluster.look(0.5) == ["n2 cannot be reached"]
 
 
+def test_a_growing_duration_in_a_description_is_no_news() -> None:
+    cluster = Cluster()
+    lines = []
+    for secs in range(30):
+        silent = view("n2", MemberRole.UNREACHABLE, f"silent for {secs} s")
+        cluster.members[1] = silent._replace(condition=Condition.SILENT)
+        lines += cluster.look(1.0)
+    assert len(lines) == 1
+
+
 def test_one_down_and_one_wiped_is_said_plainly() -> None:
     cluster = Cluster()
     cluster.look(WARN_AFTER_SECS)
