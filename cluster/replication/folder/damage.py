@@ -19,6 +19,7 @@ class DeferredDamage:
     def __init__(self) -> None:
         self.error: DataDamaged | None = None
         self.reads_state = True  # false if the state is damaged, so that only the log is used
+        self._marked_core: Core | None = None  # the core that was last marked as damaged
 
     def defer(self, error: DataDamaged) -> None:
         """Records and logs damage that a background task has found. Keeps only the first error."""
@@ -37,9 +38,13 @@ class DeferredDamage:
 
     def hand_over_if_due(self, core: Core, _now: float) -> None:
         """Ranks this node as damaged, so that it hands over if it leads."""
-        core.mark_damaged()
+        self._marked_core = core
+        core.set_damaged(True)
 
     def clear(self) -> None:
-        """Forgets the damage, because the data is being replaced."""
+        """Forgets the damage, because it has passed or the data is being replaced."""
         self.error = None
         self.reads_state = True
+        if self._marked_core is not None:
+            self._marked_core.set_damaged(False)
+            self._marked_core = None
