@@ -47,7 +47,7 @@ class DiskSpace:
         # Called with the error that `check` raises.
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
         self.on_change: Callable[[], None] = lambda: None  # called when `is_full` changes
-        self._reserve_bytes = reserve_bytes
+        self.reserve_bytes = reserve_bytes
         # Returns the bytes that were accepted but are not written yet. They count as used.
         self.owed: Callable[[], int] = lambda: 0
         # Returns the bytes that the database (LevelDB) needs to merge its files. That much is kept
@@ -93,10 +93,10 @@ class DiskSpace:
             return
         self._last_read_error = ""
         available = max(self.free_bytes - self.owed(), 0)
-        needed = max(self._reserve_bytes, self.merge_size())
+        needed = max(self.reserve_bytes, self.merge_size())
         if available < needed and self.refusal is None:
             shortage = f"less than the reserve of {needed} (persistence.disk_reserve_bytes)"
-            if available >= self._reserve_bytes:
+            if available >= self.reserve_bytes:
                 shortage = f"less than the {needed} that are needed to compact the data"
             text = f"the disk has {available} bytes left, {shortage}"
             self.refusal = refuse(ErrorCode.DISK_FULL, text, RETRY_MS)
@@ -119,7 +119,7 @@ class DiskSpace:
 
     def spare_bytes(self) -> int:
         """Returns the free space above the reserve, as of the last check."""
-        return max(self.free_bytes - self._reserve_bytes, 0)
+        return max(self.free_bytes - self.reserve_bytes, 0)
 
     async def _watch(self) -> None:
         while True:

@@ -251,6 +251,9 @@ def _own_view(
     # If a leader has no problem to report, its row names the nodes that wait to be added.
     waiting = membership.waiting if membership is not None and replica.is_leader() else {}
     condition, description = _reported_status(report, replica)
+    refusal = replica.majority_space.refusal
+    if refusal is not None and not condition:
+        description = f"refuses new tasks: {refusal.message}"
     return MemberView(
         node_id=replica.node_id,
         address=address,

@@ -41,9 +41,7 @@ def reported_fitness(note: Note | None) -> Fitness:
         return Fitness.OUT_OF_SERVICE
     if (note.behind_ms or 0) > BEHIND_SECS * 1000:
         return Fitness.BEHIND
-    # Version 0.6.0 reports a full disk only as its condition.
-    is_full = note.is_full or note.condition == Condition.DISK_FULL
-    return fitness_of_disk(is_full=is_full, is_damaged=note.is_damaged)
+    return fitness_of_disk(is_full=note.lacks_space, is_damaged=note.is_damaged)
 
 
 class Ranking:
