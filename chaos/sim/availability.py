@@ -11,15 +11,14 @@ members that only pass the lead among themselves fail the check too.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
+from chaos.sim.health import SAMPLE_SECS, elected_leader, healthy_followers, is_healthy, raft_of
 from chaos.sim.machine import Machine
 from chaos.sim.world import World
 
 # The election timeout is one second. A leader waits for half of that before it hands over. Each
 # transfer to a member that has just failed takes one more timeout.
 STALLED_SECS_MAX = 4.0
-SAMPLE_SECS = 0.1
 
 
 class AvailabilityCheck:
@@ -36,18 +35,14 @@ class AvailabilityCheck:
         self._applied_index = applied_index
         self._stalled_secs = 0.0
 
-    def start(self) -> None:
-        """Schedules the first sample."""
-        self._world.after(SAMPLE_SECS, self._sample)
-
-    def _sample(self) -> None:
-        self._world.after(SAMPLE_SECS, self._sample)
-        leader = self._elected_leader()
+    def sample(self) -> None:
+        """Looks at the cluster. Call this every `SAMPLE_SECS`."""
+        leader = elected_leader(self._machines)
         if leader is None:
             return
-        raft = _raft_of(leader)
-        followers = self._healthy_followers(leader)
-        has_majority = _is_healthy(leader) and len(followers) + 1 >= raft.majority
+        raft = raft_of(leader)
+        followers = healthy_followers(leader, self._machines)
+        has_majority = is_healthy(leader) and len(followers) + 1 >= raft.majority
         if raft.is_leader or not has_majority:
             self._stalled_secs = 0.0
             return
@@ -64,63 +59,7 @@ class AvailabilityCheck:
                 f" {unapplied_count} entries, and {ready_names[0]} could serve"
             )
 
-    def _elected_leader(self) -> Machine | None:
-        """Returns the running leader with the highest term, whether or not it is ready."""
-        leaders = [
-            machine
-            for machine in self._machines
-            if _is_running(machine) and _core_of(machine).driver.consensus.leads
-        ]
-        return max(leaders, key=lambda machine: _raft_of(machine).term, default=None)
-
-    def _healthy_followers(self, leader: Machine) -> list[Machine]:
-        """Returns the healthy voting members that follow `leader` over intact wires."""
-        return [
-            machine
-            for machine in self._machines
-            if machine.name in _raft_of(leader).others
-            and _is_healthy(machine)
-            and _raft_of(machine).leader == leader.name
-            and _is_wire_intact(leader, machine)
-            and _is_wire_intact(machine, leader)
-        ]
-
     def _could_serve(self, machine: Machine) -> bool:
         """Returns whether a healthy member would be ready as soon as it was elected."""
-        is_up_to_date: bool = _raft_of(machine).applied_index >= self._applied_index()
+        is_up_to_date: bool = raft_of(machine).applied_index >= self._applied_index()
         return is_up_to_date and not machine.apply_secs
-
-
-def _core_of(machine: Machine) -> Any:
-    """Returns the machine's open node, or None."""
-    return None if machine.process is None else machine.process.core
-
-
-def _raft_of(machine: Machine) -> Any:
-    """Returns the `Raft` of a machine whose node is open."""
-    return _core_of(machine).raft
-
-
-def _is_running(machine: Machine) -> bool:
-    """Returns whether the machine's node is open, and is neither stopped nor paused."""
-    process = machine.process
-    if process is None or process.core is None:
-        return False
-    return not process.core.driver.stopped and not process.loop.paused
-
-
-def _is_healthy(machine: Machine) -> bool:
-    """Returns whether the node runs, may vote and has an intact disk. It may apply slowly."""
-    if not _is_running(machine):
-        return False
-    disk = machine.disk
-    if disk.failing or disk.slow > 1.0 or disk.room is not None:
-        return False
-    raft = _raft_of(machine)
-    return bool(raft.applies and raft.is_member and not raft.loss)
-
-
-def _is_wire_intact(source: Machine, target: Machine) -> bool:
-    """Returns whether bytes get from `source` to `target` at the usual speed."""
-    wire = source.fabric.wire(source.name, target.name)
-    return not wire.cut and not wire.rate and wire.slow == 1.0

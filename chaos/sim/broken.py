@@ -34,6 +34,7 @@ from cluster.replication.raft.messages import (
     encode,
 )
 from cluster.replication.raft.raft import Raft
+from cluster.replication.raft.succession import Succession
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.state_writer import StateWriter
 from cluster.storage.errors import DataDamaged, StorageFailed
@@ -94,6 +95,7 @@ HUNT_SECS = {
     "usurp": 8.0,
     "late answers": 12.0,
     "amnesia": 10.0,
+    "forgetful majority": 12.0,
 }
 BUILDS: dict[str, Build] = {}
 
@@ -274,7 +276,7 @@ def _slow_successors(seed: int) -> list[Fault]:
     shows="is still applying",
 )
 def _lead_kept_while_applying(stack: ExitStack) -> None:
-    _put(stack, Consensus, "_hand_over_if_applying", lambda *_: None)
+    _put(stack, Succession, "turn", lambda *_: None)
 
 
 # --- disk (L1-L5) ---------------------------------------------------------------------------------

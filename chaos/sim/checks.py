@@ -85,7 +85,7 @@ class Checks:
             entry, result = done
         self.oracle.learn(process.node_id, index, term, entry, result)
         self._applied += 1
-        if self._applied % COMPARE_EVERY == 0:
+        if self._applied % COMPARE_EVERY == 0 and not process.disk.is_unreadable:
             self.compare(process.node_id, index, applier)
 
     def compare(self, node: str, index: int, applier: Any) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.sim.disk import GONE, TORN, Disk, Fence, Interrupted, SimWitness, WitnessFile
-from chaos.sim.leveldb import Files, Handle, SimDatabase, packed
+from chaos.sim.leveldb import Files, Handle, SimDatabase, always_readable, packed
 from chaos.sim.volumes import LIMITS, SimVolumeFiles
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.identity import Identity
@@ -96,6 +96,7 @@ class SimDirectory:
         """Moves a database or the witness away."""
         self._fence.check()
         disk = self._disk
+        disk.on_set_aside(name)
         if name == "witness":
             disk.aside.append((name, disk.witness))
             disk.witness = None
@@ -124,13 +125,15 @@ class SimDirectory:
             files, self.path / name, self._before_write(), self._disk.spoils
         )
         handle.fence = self._fence
-        database = SimDatabase(handle, self.path / name, files, self._before_write())
+        database = SimDatabase(
+            handle, self.path / name, files, self._before_write(), self._disk.read
+        )
         database.volume_files = SimVolumeFiles(self.path / name, files, self._disk, self._fence)
         return database
 
     def _view(self, name: str) -> SimDatabase:
         """The database as an opening would find it, for checks; nothing is changed."""
-        return view_of(self._disk.folders[name], self.path / name)
+        return view_of(self._disk.folders[name], self.path / name, self._disk.read)
 
     def _create(self, name: str, first: bytes) -> None:
         files = Files()
@@ -227,6 +230,8 @@ class SimDirectory:
     def open_member_stores(self, *, listed: bool) -> MemberStores:
         """As `DataDirectory.open_member_stores`, by the same table."""
         folders = self._disk.folders
+        if self._disk.is_unreadable:
+            self._disk.noticed("opening unreadable")
         if RECEIVED in folders:
             folders[STATE] = folders.pop(RECEIVED)
             self._disk.noticed("snapshot installed")
@@ -237,6 +242,7 @@ class SimDirectory:
         if plan.log is not Step.KEEP:
             if plan.log is Step.RENEW:
                 self._set_log_aside()
+                self.update_identity(replace(self.identity, disk_id=self._hex()))
             self._create_log(
                 {NON_VOTING_FLAG: new_flag_id(self._chance.randrange)} if plan.non_voting else {}
             )
@@ -288,6 +294,13 @@ class SimDirectory:
             self.update_identity(self.identity.with_log())
         return self.set_aside(name) if name in self._disk.folders else None
 
+    def set_disk_aside(self) -> Path:
+        """As `DataDirectory.set_disk_aside`."""
+        self._mark_lost(STATE)
+        self._set_log_aside()
+        self._disk.noticed("old disk set aside")
+        return self.path / "set-aside" / "older-disk"
+
     def begin_state(self, index: int, terms: tuple[int, int], digest: int) -> SimIncoming:
         """A state that arrives in chunks; blocking, in an executor."""
         self._fence.check()
@@ -322,9 +335,12 @@ class InterruptibleHandle(Handle):
         super().compact_range(start, stop)
 
 
-def view_of(files: Files, directory: Path) -> SimDatabase:
+def view_of(
+    files: Files, directory: Path, before_read: Callable[[str], None] = always_readable
+) -> SimDatabase:
     """Reads what an opening would read."""
-    return SimDatabase(Handle.frozen(files, directory, files.content()), directory, files)
+    handle = Handle.frozen(files, directory, files.content())
+    return SimDatabase(handle, directory, files, before_read=before_read)
 
 
 def state_view(disk: Disk) -> SimDatabase:

@@ -4,8 +4,10 @@ The disk outlives the processes that use it. A `Fence` invalidates a process's h
 process ends.
 """
 
+import errno
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +22,9 @@ SYNC_SECS = (0.0003, 0.002)
 SYNC_BUSY_SECS = (0.02, 0.12)
 BUSY_CHANCE = 0.01
 SPACE = 1 << 30
+RESERVE_BYTES = 100_000
+# What is free on a disk that is below the reserve, but still takes every write.
+LOW_BYTES = RESERVE_BYTES * 3 // 4
 BLOCK_COUNT = 8  # keys in a block of a table
 FLIP_SPACING = 1_000  # bytes between the flipped bits of a rotten volume
 # Of what an interrupted write leaves.
@@ -77,6 +82,17 @@ class WitnessFile:
         self.durable = list(self.cached)
 
 
+@dataclass(frozen=True)
+class Detached:
+    """The contents of a disk that is not mounted. `Disk` explains the fields."""
+
+    identity: Identity | None
+    folders: dict[str, Files]
+    witness: WitnessFile | None
+    aside: list[tuple[str, Any]]
+    unsynced_mark: bool
+
+
 class Disk:
     """A machine's simulated disk, which outlives its processes.
 
@@ -99,11 +115,42 @@ class Disk:
         self.steps_left: int | None = None
         self.loses_power_in_volume = False  # whether the power fails at the next write to a volume
         self.on_power_failure: Callable[[], None] = lambda: None
+        self.on_set_aside: Callable[[str], None] = lambda name: None
+        self.low_until = 0.0  # until then, other programs leave only `LOW_BYTES` free
+        self.unreadable_until = 0.0  # until then, reads of `_unreadable_kinds` of files fail
+        self._unreadable_kinds: Collection[str] = ()
+        self._read_failure_chance = 0.0
+        self.failed_read_count = 0
+        self.failed_write_count = 0
+        # Whether a fault has ever given the node a reason to set data aside.
+        self.was_tampered_with = False
+        self._detached: list[Detached] = []
 
     @property
     def now(self) -> float:
         """The world's time."""
         return self._world.now
+
+    @property
+    def works(self) -> bool:
+        """Whether reads and writes succeed at the usual speed."""
+        is_unwritable = bool(self.failing) or self.room is not None
+        return not is_unwritable and not self.is_unreadable and self.slow == 1.0
+
+    @property
+    def is_unreadable(self) -> bool:
+        """Whether reads may fail."""
+        return self.now < self.unreadable_until
+
+    @property
+    def is_below_reserve(self) -> bool:
+        """Whether a node that looks at the free space refuses submits."""
+        return self.free_bytes() < RESERVE_BYTES
+
+    @property
+    def has_damage(self) -> bool:
+        """Whether a database has rotten or missing files, which the node may not know yet."""
+        return any(files.is_rotten or files.has_lost_volumes for files in self.folders.values())
 
     # --- in the life of a process -----------------------------------------------------------------
 
@@ -115,16 +162,29 @@ class Disk:
 
     def free_bytes(self) -> int:
         """Space for what is still to be written."""
-        return SPACE if self.room is None else self.room
+        space = LOW_BYTES if self.now < self.low_until else SPACE
+        return space if self.room is None else min(space, self.room)
+
+    def read(self, kind: str) -> None:
+        """A read of a kind of file. Raises OSError while the device has errors."""
+        if not self.is_unreadable or kind not in self._unreadable_kinds:
+            return
+        if self._chance.random() < self._read_failure_chance:
+            self.failed_read_count += 1
+            self._world.counts["reads failed"] += 1
+            self.noticed(f"{kind} unreadable")
+            raise OSError(errno.EIO, "Input/output error")
 
     def take(self, size: int) -> None:
         """A write of so many bytes. Raises OSError where the disk refuses it."""
         if self.failing and self._chance.random() < self.failing:
             self._world.note("write failed", self.name)
+            self.failed_write_count += 1
             raise OSError("input/output error")
         if self.room is not None:
             if size > self.room:
                 self._world.note("disk full", self.name)
+                self.failed_write_count += 1
                 raise OSError("no space left on device")
             self.room -= size
 
@@ -167,9 +227,33 @@ class Disk:
         """A new, empty disk."""
         self.identity = self.witness = None
         self.unsynced_mark = False
-        self.folders.clear()
-        self.aside.clear()
+        self.folders = {}
+        self.aside = []
         self.failing, self.slow, self.room = 0.0, 1.0, None
+
+    def detach(self) -> None:
+        """Puts the contents away for `reattach`, and leaves an empty disk in their place."""
+        self._detached.append(
+            Detached(self.identity, self.folders, self.witness, self.aside, self.unsynced_mark)
+        )
+        self.wipe()
+
+    def reattach(self, chance: random.Random) -> None:
+        """Exchanges the contents for any that were detached before."""
+        earlier = self._detached.pop(chance.randrange(len(self._detached)))
+        self.detach()
+        self.identity = earlier.identity
+        self.folders = earlier.folders
+        self.witness = earlier.witness
+        self.aside = earlier.aside
+        self.unsynced_mark = earlier.unsynced_mark
+        self.was_tampered_with = True
+
+    def fail_reads(self, kinds: Collection[str], chance: float, secs: float) -> None:
+        """Makes reads of these kinds of files fail with this chance. No data is changed."""
+        self._unreadable_kinds = kinds
+        self._read_failure_chance = chance
+        self.unreadable_until = self.now + secs
 
     def damage(self, kind: str) -> str:
         """Bad bits where data rests; what was done, "" where there was nothing to damage.
@@ -178,6 +262,7 @@ class Disk:
         state-last (the last block of its tables), state-gone, state-volume, state-volumes-gone,
         witness, witness-slot.
         """
+        self.was_tampered_with = True
         name, _, how = kind.partition("-")
         if name == "witness":
             return self._damage_witness(how)

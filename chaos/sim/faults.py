@@ -5,12 +5,15 @@ would exceed what taskq promises to tolerate. For example, a disk may only be lo
 disks are intact. `end` repairs everything.
 """
 
+import random
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from chaos.sim.caller import RATE_MIN
 from chaos.sim.hunts import Hunts
+from chaos.sim.leveldb import FILE_KINDS
 from chaos.sim.lines import CLIENT
+from chaos.sim.old_disks import OldDisks
 from chaos.sim.plan import Fault
 from chaos.sim.tasks import LARGE_SIZE
 from chaos.sim.world import World
@@ -33,6 +36,14 @@ DAMAGES = (
 CROSSING_SECS = (0.8, 2.0, 3.5)
 # A slow member takes this long to apply one entry.
 APPLY_SECS = (0.15, 0.4, 1.0)
+# A disk stays below the reserve for this long at least, so that a leader that keeps refusing shows.
+LOW_SECS_MIN = 4.0
+# Of several low disks, each has room again this much later than the one before.
+LOW_STAGGER_SECS = 4.0
+# Read errors last for this long at least.
+UNREADABLE_SECS_MIN = 1.0
+# The share of the reads that fail meanwhile.
+READ_FAILURE_CHANCES = (0.2, 1.0, 1.0)
 # With durability `interval` they lose what was acknowledged.
 _LOSES_UNSYNCED = frozenset({"kill", "power", "failing disk", "full disk"})
 
@@ -40,6 +51,7 @@ _LOSES_UNSYNCED = frozenset({"kill", "power", "failing disk", "full disk"})
 class Faults:
     """Carries faults out on machines. `operator` changes the members, where spare machines are
     there. `owes(machine)`: whether the cluster counts on what its disk holds.
+    `are_disks_named()`: whether the feature level guards against earlier disks.
     `send_large_value()` makes a client send one."""
 
     def __init__(
@@ -51,6 +63,7 @@ class Faults:
         lazy: bool = False,
         operator: Operator | None = None,
         owes: Callable[[Machine], bool] = lambda machine: True,
+        are_disks_named: Callable[[], bool] = lambda: False,
         send_large_value: Callable[[], None] = lambda: None,
     ) -> None:
         self._send_large_value = send_large_value
@@ -65,6 +78,13 @@ class Faults:
         self._impaired: dict[str, int] = {}
         self._over = False
         self._hunts = Hunts(world, machines, self._may_lose)
+        self._old_disks = OldDisks(self._hunts, machines, are_disks_named)
+        self.injected_count = 0
+
+    @property
+    def has_impaired_disk(self) -> bool:
+        """Whether a node has lost data, and has not recovered yet."""
+        return bool(self._impaired)
 
     def plan(self, faults: Sequence[Fault]) -> None:
         """They happen when their time comes."""
@@ -79,6 +99,7 @@ class Faults:
         act = getattr(self, "_" + fault.kind.replace(" ", "_"))
         done = act(one, fault)
         if done is not False:
+            self.injected_count += 1
             self._world.note(f"fault: {fault.kind}", one.name, f"{fault.secs} s {done or ''}")
 
     def _machine(self, who: int) -> Machine:
@@ -287,6 +308,38 @@ class Faults:
         one.disk.room = (500, 20_000, 120_000)[fault.number % 3]
         self._after(fault.secs, lambda: setattr(one.disk, "room", None))
 
+    def _low_disk(self, machine: Machine, fault: Fault, count: int = 1) -> None:
+        """Other programs take the free space below the reserve. Writes still succeed."""
+        until = self._world.now + LOW_SECS_MIN + 2 * fault.secs
+        for place, member in enumerate(reversed(self._group(machine, count))):
+            member.disk.low_until = until + LOW_STAGGER_SECS * place
+
+    def _low_disk_majority(self, machine: Machine, fault: Fault) -> None:
+        self._low_disk(machine, fault, self._majority)
+
+    def _low_disk_all(self, machine: Machine, fault: Fault) -> None:
+        self._low_disk(machine, fault, len(self._machines))
+
+    def _read_errors(self, machine: Machine, fault: Fault, count: int = 1) -> str:
+        """Reads fail for some seconds. In half of the cases, the nodes restart meanwhile."""
+        chance = random.Random(fault.number)
+        kinds = chance.choice([FILE_KINDS, *((kind,) for kind in FILE_KINDS)])
+        failure_chance = chance.choice(READ_FAILURE_CHANCES)
+        # With durability `interval`, a crash is a loss of data.
+        restarts = chance.random() < 0.5 and not self._lazy
+        for member in self._group(machine, count):
+            member.disk.fail_reads(kinds, failure_chance, UNREADABLE_SECS_MIN + fault.secs)
+            if restarts:
+                member.kill()
+                member.boot_later(0.05)
+        return f"{failure_chance:.0%} of the reads of: {', '.join(kinds)}"
+
+    def _read_errors_all(self, machine: Machine, fault: Fault) -> str:
+        return self._read_errors(machine, fault, len(self._machines))
+
+    def _old_disk(self, machine: Machine, fault: Fault) -> bool | None:
+        return self._old_disks.exchange(machine, fault.number) and None
+
     def _wipe(self, one: Machine, fault: Fault) -> bool | None:
         if not self._may_lose(one):
             return False
@@ -339,6 +392,9 @@ class Faults:
     def _lone_copies_damaged(self, one: Machine, fault: Fault) -> bool | None:
         return self._hunts.lone_copies(one, fault.number, "damage") and None
 
+    def _forgetful_majority(self, leader: Machine, fault: Fault) -> bool | None:
+        return self._old_disks.hunt(leader, fault.number) and None
+
     def _rush(self, one: Machine, fault: Fault) -> bool | None:
         return self._hunt_members("rush", one, fault)
 
@@ -381,10 +437,19 @@ class Faults:
                 continue
             rotten = any(files.is_rotten for files in disk.folders.values())
             whole = not loss_in(core.log.flags) and core.raft.applied_index >= wanted and not rotten
-            if whole or not self._owes(one):
+            if (whole and self._is_named(one)) or not self._owes(one):
                 del self._impaired[one.name]
                 self._world.note("recovered", one.name)
         self._after(0.5, self._watch)
+
+    def _is_named(self, machine: Machine) -> bool:
+        """Returns whether no open node's member list names another disk for this machine."""
+        assert machine.disk.identity is not None
+        processes = [other.process for other in self._machines if other.process is not None]
+        cores = [process.core for process in processes if process.core is not None]
+        voters = [core.raft.roster.newest.members.get(machine.name) for core in cores]
+        named_disks = {voter.disk for voter in voters if voter is not None}
+        return named_disks <= {"", machine.disk.identity.disk_id}
 
     # --- members ----------------------------------------------------------------------------------
 
@@ -449,6 +514,7 @@ class Faults:
         for one in self._machines:
             one.disk.failing, one.disk.slow, one.disk.room = 0.0, 1.0, None
             one.disk.steps_left = None
+            one.disk.low_until = one.disk.unreadable_until = 0.0
             one.disk.loses_power_in_volume = False
             one.apply_secs = 0.0
             one.resume(slept=False, since=self._world.now)

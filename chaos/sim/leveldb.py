@@ -12,12 +12,14 @@ import random
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
 from chaos.sim.side_files import SimSideFiles
 from chaos.sim.sorted_map import SortedMap
 from cluster.storage.errors import DataDamaged
+from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.database import Database
 
 Operation = tuple[bytes, bytes | None]  # key, value; None deletes
@@ -26,6 +28,13 @@ Operation = tuple[bytes, bytes | None]  # key, value; None deletes
 MEMTABLE_SIZE = 24 * 1024
 # Writes after which the closed file of a full memtable has become tables.
 TABLES_AFTER = 3
+# The kinds of files whose reads may fail.
+TABLE, VOLUME, ENTRY_FILE = "table", "volume", "entry file"
+FILE_KINDS = (TABLE, VOLUME, ENTRY_FILE)
+
+
+def always_readable(kind: str) -> None:
+    """Stands in for `Disk.read` where no read fails."""
 
 
 @dataclass(slots=True)
@@ -217,7 +226,9 @@ class Cursor:
         return key, self._values[key]
 
     def check(self) -> None:
-        """Asks for the status. Raises DataDamaged."""
+        """Asks for the status. Raises DataDamaged or `plyvel.IOError`."""
+        if self.valid():
+            self._handle.read_table(self._order[self._place])
         if self.unreadable:
             raise DataDamaged(self._handle.directory, "a block does not match its checksum")
 
@@ -262,6 +273,9 @@ class Seeker(Cursor):
 class Handle:
     """An open database. `before_write(size)` raises where the disk refuses (OSError) and where the
     machine is gone; `spoils()`: whether a failed write leaves garbage and the handle goes on."""
+
+    # Is called with the kind of file for each read, and raises OSError if that fails.
+    before_read: Callable[[str], None] = staticmethod(always_readable)
 
     def __init__(
         self,
@@ -340,7 +354,17 @@ class Handle:
                 # From memory, so also what its file could not give back.
                 files.tables.apply(record.operations)
 
+    def read_table(self, key: bytes) -> None:
+        """Raises `plyvel.IOError` if the key is in a table, and the device fails to read it."""
+        if key not in self._files.tables.values:
+            return
+        try:
+            self.before_read(TABLE)
+        except OSError as error:
+            raise plyvel.IOError(f"IO error: {self.directory}: {error.strerror}") from error
+
     def get(self, key: bytes, **_: Any) -> bytes | None:
+        self.read_table(key)
         if key in self._files.rotten:
             raise DataDamaged(self.directory, "a block does not match its checksum")
         return self._content.values.get(key)
@@ -384,10 +408,19 @@ class SimDatabase(Database):
         directory: Path,
         files: Files,
         before_write: Callable[[int], None] = lambda size: None,
+        before_read: Callable[[str], None] = always_readable,
     ) -> None:
         super().__init__(handle, directory)
-        self.side_files = SimSideFiles(f"{directory}/{{}}.entries", files.side_files, before_write)
-        self.volume_files = SimSideFiles(f"{directory}/{{}}.volume", files.volumes, before_write)
+        handle.before_read = before_read
+        self.side_files = SimSideFiles(
+            f"{directory}/{{}}.entries",
+            files.side_files,
+            before_write,
+            partial(before_read, ENTRY_FILE),
+        )
+        self.volume_files = SimSideFiles(
+            f"{directory}/{{}}.volume", files.volumes, before_write, partial(before_read, VOLUME)
+        )
         self._files = files
 
     def merge_size(self) -> int:

@@ -36,6 +36,8 @@ class Machine:
         self.wall = Clock(lambda: world.now, offset, chance.uniform(0.99, 1.01))
         self.disk = Disk(world, name)
         self.disk.on_power_failure = self._power_failed
+        self.disk.on_set_aside = self._check_set_aside
+        self._failed_writes_at_boot = 0
         self.process: Process | None = None
         self.powered = True
         self.checks: Checks | None = None
@@ -56,6 +58,7 @@ class Machine:
         if self.checks is not None:
             self.checks.state_on_disk(self)
         self.boots += 1
+        self._failed_writes_at_boot = self.disk.failed_write_count
         self.world.note("boot", self.name)
         self.process = Process(self)
         self.process.start()
@@ -96,14 +99,23 @@ class Machine:
         self.boot_later(self._chance.uniform(0.2, 2.0))
 
     def ended(self, process: Process, error: BaseException | None) -> None:
-        """The process ended by itself."""
+        """The process ended by itself. Of all errors, only a failed write may cause that."""
         if self.process is not process:
             return
         self.world.note("ended", self.name, repr(error))
-        if error is not None and not isinstance(error, StorageFailed):
+        has_write_failed = self.disk.failed_write_count > self._failed_writes_at_boot
+        if error is not None and not (isinstance(error, StorageFailed) and has_write_failed):
             self.world.violate(f"{self.name} ended: {error!r}")
         process.end(vanish=False)
         self.boot_later(RESTART_SECS)
+
+    def _check_set_aside(self, name: str) -> None:
+        """Reports a node that takes read errors for damage.
+
+        With durability `interval`, any crash may cost a node the end of its log.
+        """
+        if self.disk.failed_read_count and not self.disk.was_tampered_with and not self.lazy:
+            self.world.violate(f"L3: {self.name} set its intact {name} aside after read errors")
 
     def pause(self) -> None:
         """SIGSTOP, or a suspended virtual machine."""

@@ -119,8 +119,11 @@ class Oracle:
         self._view.changes = {}
         result = None
         if entry is not None and _names_members(entry):
-            self.former_voters, self.voters = self.voters, Voters(index, voters.decode_entry(entry))
-            self._check_change(node, index, term)
+            before = self.voters
+            self.voters = Voters(index, voters.decode_entry(entry))
+            if not _only_names_disks(before, self.voters):
+                self.former_voters = before
+                self._check_change(node, index, term)
             self._view.put(keys.MEMBERS, voters.encode_record(self.voters))
             self._on_entry(index, self._elapsed, self._wall)
         elif entry is not None:
@@ -178,6 +181,13 @@ class Oracle:
         if values != wanted:
             keys = sorted(k for k in {*values, *wanted} if values.get(k) != wanted.get(k))
             self._violate(f"P6: {who} at entry {index} differs in {len(keys)} keys: {keys[:4]}")
+
+
+def _only_names_disks(before: Voters, after: Voters) -> bool:
+    """Returns whether the same members have other disks. A leader records those unasked."""
+    if before.members.keys() != after.members.keys():
+        return False
+    return any(voter.disk != before.members[name].disk for name, voter in after.members.items())
 
 
 def _said(entry: bytes | None) -> str:

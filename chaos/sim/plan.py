@@ -16,7 +16,7 @@ MEMBER_HUNTS = frozenset({"rush", "learner", "leaving", "departing"})
 # They make up a situation about the present leader.
 HUNTS = MEMBER_HUNTS | {
     *("rivals", "rivals damaged", "usurp", "amnesia", "late answers"),
-    *("lone copies", "lone copies damaged"),
+    *("lone copies", "lone copies damaged", "forgetful majority"),
 }
 # Kind -> how often it is drawn.
 WEIGHTS = {
@@ -44,6 +44,12 @@ WEIGHTS = {
     "slow disk": 1,
     "failing disk": 2,
     "full disk": 1,
+    "low disk": 1,
+    "low disk majority": 1,
+    "low disk all": 1,
+    "read errors": 2,
+    "read errors all": 2,
+    "old disk": 2,
     "wipe": 2,
     "damage": 3,
     "rivals": 1,
@@ -53,6 +59,7 @@ WEIGHTS = {
     "late answers": 1,
     "lone copies": 1,
     "lone copies damaged": 1,
+    "forgetful majority": 1,
     "rush": 1,
     "learner": 1,
     "leaving": 1,
@@ -75,7 +82,7 @@ MEMBERS_WEIGHTS = {
 FEW_MEMBERS_WEIGHTS = {
     kind: weight
     for kind, weight in MEMBERS_WEIGHTS.items()
-    if kind not in {"wipe", "damage", "power all without witness"}
+    if kind not in {"wipe", "old disk", "damage", "power all without witness"}
 }
 
 # Where a crash loses what was acknowledged, a majority may not crash at once.
@@ -87,7 +94,8 @@ LAZY_WEIGHTS = {
         *("kill", "power", "stop", "pause", "isolate", "isolate one way", "one way", "slow wire"),
         *("slow machine", "break", "slow disk", "failing disk", "full disk", "wipe", "transfer"),
         *("burden", "one way to clients", "large value", "narrow wires"),
-        *("clock jump", "clock rate", "clocks"),
+        *("clock jump", "clock rate", "clocks", "old disk", "read errors", "read errors all"),
+        *("low disk", "low disk majority", "low disk all"),
     }
 }
 

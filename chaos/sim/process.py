@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from chaos.sim.directory import SimDirectory
-from chaos.sim.disk import GONE, TORN, WHOLE, Fence, Interrupted
+from chaos.sim.disk import GONE, RESERVE_BYTES, TORN, WHOLE, Fence, Interrupted
 from chaos.sim.executors import Executor
 from chaos.sim.faults import Told
 from chaos.sim.lines import Bag, NodeEnd
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 POLICY = DiskPolicy(0.0, 3.0, 2_000)
 # Durability `interval`: what is acknowledged is synced so much later at most.
 INTERVAL_POLICY = replace(POLICY, sync_interval_secs=0.1)
-RESERVE_BYTES = 100_000
 SETTINGS = Settings(lease_ms=2_000, max_batch_claim=4)
 # For one seed in four: a few workflows pass this limit, so that new ones are held.
 TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=1_000)

@@ -41,6 +41,11 @@ MUST_HAPPEN = (
     *("output compared", "output again", "output gap"),
     *("volume written", "volume deleted", "payloads moved"),
     *("volume torn", "crash between volume and batch"),
+    *("old disk back before recovery", "old disk back during recovery"),
+    *("old disk back after recovery", "old disk meets minority", "old disk set aside"),
+    *("leader below the reserve", "all below the reserve", "drained below the reserve"),
+    *("volume unreadable", "table unreadable", "entry file unreadable"),
+    *("opening unreadable", "resumed after read errors"),
 )
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30

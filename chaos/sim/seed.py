@@ -4,7 +4,7 @@ import random
 import time
 import traceback
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from chaos.checkers import violations
@@ -19,6 +19,7 @@ from chaos.sim.fabric import Fabric
 from chaos.sim.faults import Faults
 from chaos.sim.flow.clients import FlowActors
 from chaos.sim.flow.ledger import Ledger
+from chaos.sim.health import SAMPLE_SECS, Calm
 from chaos.sim.lines import Line
 from chaos.sim.machine import Machine
 from chaos.sim.node_loop import NodeLoop
@@ -35,14 +36,18 @@ from chaos.sim.plan import (
 )
 from chaos.sim.process import PORT
 from chaos.sim.promises import unkept
+from chaos.sim.read_errors import ResumptionCheck
+from chaos.sim.reserve import ReserveCheck
 from chaos.sim.slow_applying import slow_applying
 from chaos.sim.small_log_bound import small_log_bound
+from chaos.sim.tables import simulated_tables
 from chaos.sim.watching import watching
 from chaos.sim.workflows.clients import WorkflowActors, small_pieces
 from chaos.sim.world import Violation, World
 from cluster.storage.log.flags import loss_in
 from taskq.commands import GetStats, QueryStatus
 from taskq.errors import Refusal
+from taskq.levels import NAMED_DISKS
 
 FAULTY_SECS = 60.0
 # Within so long after everything was mended all calls have ended and all nodes are alike.
@@ -135,6 +140,7 @@ class Run:
             lazy=lazy,
             operator=self.operator,
             owes=self._owes,
+            are_disks_named=lambda: self.checks.oracle.machine.runs(NAMED_DISKS),
             send_large_value=self._send_large_value,
         )
 
@@ -168,7 +174,7 @@ class Run:
         if self.operator is not None:
             self.loop.call_now(self.operator.start, self.loop)
         self.faults.plan(faults)
-        AvailabilityCheck(world, machines, lambda: self.checks.oracle.index).start()
+        self._check_availability(machines)
         world.run_until(FAULTY_SECS)
         self.faults.end()
         self.actors.stop()
@@ -193,6 +199,31 @@ class Run:
             self._ledger.check_end()
         if world.violation is not None:
             raise world.violation
+
+    def _check_availability(self, machines: list[Machine]) -> None:
+        """Starts the checks that sample the cluster."""
+        world = self.world
+        oracle = self.checks.oracle
+        calm = Calm(world, machines, self.faults, lambda: oracle.voters.members)
+        task_counts = self._task_counts if isinstance(self.actors, Actors) else None
+        samplers: list[Callable[[], None]] = [
+            calm.sample,
+            AvailabilityCheck(world, machines, lambda: oracle.index).sample,
+            ReserveCheck(world, machines, calm, task_counts).sample,
+            ResumptionCheck(world, calm).sample,
+        ]
+
+        def sample_all() -> None:
+            world.after(SAMPLE_SECS, sample_all)
+            for sample in samplers:
+                sample()
+
+        world.after(SAMPLE_SECS, sample_all)
+
+    def _task_counts(self) -> Mapping[str, int]:
+        """Returns the number of tasks in each state, after the newest entry."""
+        states: Mapping[str, int] = self.checks.oracle.machine.ask(GetStats()).states
+        return states
 
     def _drain(self) -> None:
         """Nothing holds a task back for ever."""
@@ -234,7 +265,7 @@ class Run:
             leaders += machine.leads
         if any(line.unanswered for caller in self.callers for line in caller.lines):
             return False
-        states = self.checks.oracle.machine.ask(GetStats()).states
+        states = self._task_counts()
         moving = sum(states[name] for name in ("scheduled", "retrying", "leased"))
         return leaders == 1 and not moving
 
@@ -311,7 +342,8 @@ def run_seed(
     ):
         run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
-            run.go(outcome.faults)
+            with simulated_tables(run.machines):
+                run.go(outcome.faults)
         except Violation as violation:
             outcome.broken = str(violation)
         except Exception as error:  # noqa: BLE001  # a bug of the simulation: the seed is named

@@ -11,11 +11,17 @@ class SimSideFiles:
     - `pattern`: the path of a file, with `{}` in place of its number.
     - `contents`: the files by number. They belong to the disk, and outlive the process.
     - `before_write`: is called with the size of each write, and raises if that fails.
+    - `before_read`: is called for each read, and raises if that fails.
     """
 
     def __init__(
-        self, pattern: str, contents: dict[int, bytearray], before_write: Callable[[int], None]
+        self,
+        pattern: str,
+        contents: dict[int, bytearray],
+        before_write: Callable[[int], None],
+        before_read: Callable[[], None] = lambda: None,
     ) -> None:
+        self._before_read = before_read
         self._pattern = pattern
         self._contents = contents
         self._before_write = before_write
@@ -43,6 +49,7 @@ class SimSideFiles:
         self._current += data
 
     def _content(self, number: int) -> bytearray:
+        self._before_read()
         if number not in self._contents:
             raise FileNotFoundError(errno.ENOENT, "no such file")
         return self._contents[number]

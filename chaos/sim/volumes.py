@@ -1,10 +1,11 @@
 """Simulates the volumes of a state while a process writes them, and counts what happens to them."""
 
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 
 from chaos.sim.disk import GONE, TORN, Disk, Fence, Interrupted
-from chaos.sim.leveldb import Files
+from chaos.sim.leveldb import VOLUME, Files
 from chaos.sim.side_files import SimSideFiles
 from cluster.storage.state.volumes.keeper import VolumeLimits
 
@@ -16,7 +17,8 @@ class SimVolumeFiles(SimSideFiles):
     """The volumes in `files`. The process may die within or after each append."""
 
     def __init__(self, directory: Path, files: Files, disk: Disk, fence: Fence) -> None:
-        super().__init__(f"{directory}/{{}}.volume", files.volumes, self._take)
+        before_read = partial(disk.read, VOLUME)
+        super().__init__(f"{directory}/{{}}.volume", files.volumes, self._take, before_read)
         self._files = files
         self._disk = disk
         self._fence = fence

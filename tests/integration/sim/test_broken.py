@@ -3,7 +3,7 @@ very same faults."""
 
 import pytest
 
-from chaos.sim import broken_members  # noqa: F401  # its builds are among all
+from chaos.sim import broken_disks, broken_members  # noqa: F401  # their builds are among all
 from chaos.sim.broken import BUILDS, first_caught
 from chaos.sim.flow import broken  # noqa: F401  # and so are these
 
