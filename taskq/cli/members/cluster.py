@@ -86,7 +86,7 @@ def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: boo
 @click.argument("node", default="")
 @pass_client
 def transfer_lead(client: Client, node: str, as_json: bool) -> None:
-    """Make NODE the leader. By default, the most up-to-date member is chosen.
+    """Make NODE the leader. By default, the healthiest and most up-to-date member is chosen.
 
     No request fails during the transfer. The command waits until the new leader has taken over.
     """

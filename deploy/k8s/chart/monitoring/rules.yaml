@@ -130,9 +130,10 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: "{{ $labels.pod }} of taskq refuses new data: its volume is full"
+            summary: "{{ $labels.pod }} of taskq reports a full volume"
             description: >-
-              Submits are refused with DISK_FULL while this node is the leader; tasks can still complete.
+              Submits are refused with DISK_FULL once too few members have space; tasks can still complete.
+              `taskq cluster status` shows which volumes are full: a leader also reports those of its majority.
               Raise spec.resources.requests.storage with `kubectl -n {{ $labels.namespace }} edit pvc
               data-{{ $labels.pod }}`.
         - alert: TaskqConnectionsRefused
