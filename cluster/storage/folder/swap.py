@@ -22,7 +22,7 @@ renaming the snapshot to X.received commits the swap:
 The next start also deletes two other temporary folders:
 
     X.building     is a new database that is being created.
-    X.checking     is a copy of X that is being checked for damage.
+    X.checking     is a copy of X that a repair reads.
 """
 
 import os

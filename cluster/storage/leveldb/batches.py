@@ -12,7 +12,7 @@ record is then no longer needed, and is deleted.
 import struct
 from collections import deque
 
-from cluster.storage.errors import DataDamaged, NewerFormat, OlderFormat
+from cluster.storage.errors import DataDamaged, NewerFormat, OlderFormat, StorageFailed
 from cluster.storage.leveldb.database import OrderedStore
 
 # The version byte that starts every record. Format 1 was never released.
@@ -83,6 +83,18 @@ def newest_batch(database: OrderedStore, format_max: int = FORMAT) -> tuple[int,
     key, record = found
     check_format(database, record, format_max)
     return batch_number(key), record
+
+
+def check_same_batch(database: OrderedStore, number: int, checked_number: int) -> None:
+    """Raises StorageFailed if LevelDB has found another newest batch than the check before it.
+
+    LevelDB ignores an error in listing the folder, and may then overlook a write-ahead file.
+    """
+    if number != checked_number:
+        raise StorageFailed(
+            f"{database.directory} ended with batch {checked_number} when it was checked, and with"
+            f" batch {number} when it was opened"
+        )
 
 
 def check_format(database: OrderedStore, record: bytes, format_max: int = FORMAT) -> None:

@@ -9,9 +9,12 @@ and remove files. Each record is a list of tagged fields, as defined in LevelDB'
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from operator import itemgetter
 from pathlib import Path
+from typing import NamedTuple
 
 from cluster.storage.errors import DataDamaged, StorageFailed
+from cluster.storage.leveldb.changes import KEY_SUFFIX_SIZE, read_varint
 from cluster.storage.leveldb.wal import WalReader
 
 # The tags of the fields in a manifest record.
@@ -28,6 +31,15 @@ _LOG_NAME = re.compile(r"^(\d+)\.log$")
 _CURRENT = re.compile(rb"^MANIFEST-\d+\n$")
 
 
+class Place(NamedTuple):
+    """Says which keys a table holds. Places sort as LevelDB orders the tables."""
+
+    level: int
+    first_key: bytes
+    first_rank: int  # the negated sequence number of the first change
+    last_key: bytes
+
+
 @dataclass(slots=True)
 class Manifest:
     """The result of reading a manifest: the files that the database uses."""
@@ -38,6 +50,21 @@ class Manifest:
     previous_log: int = 0  # an older write-ahead file that is still needed, or 0
     end: int = 0  # the offset at which the manifest's valid records end
     bad: int | None = None  # the offset of an incomplete or damaged last record, if any
+    places: dict[int, Place] = field(default_factory=dict)  # by file number
+    # LevelDB refuses a manifest without its counters, which the first record lacks.
+    is_complete: bool = False
+
+    def runs(self, start: bytes, stop: bytes | None) -> list[list[int]]:
+        """Returns the tables that may have keys in a range, in lists whose keys ascend.
+
+        Each level is one such list, except for level 0, whose tables overlap.
+        """
+        runs: dict[tuple[int, int], list[int]] = {}
+        for number, place in sorted(self.places.items(), key=itemgetter(1)):
+            if place.last_key >= start and (stop is None or place.first_key < stop):
+                run = (place.level, 0 if place.level else number)
+                runs.setdefault(run, []).append(number)
+        return list(runs.values())
 
 
 class _Fields:
@@ -48,28 +75,24 @@ class _Fields:
         self._offset = 0
 
     def number(self) -> int:
-        """Reads a varint: 7 bits per byte, with the top bit set on all bytes but the last."""
-        value = 0
-        shift = 0
-        while True:
-            if self._offset >= len(self._data) or shift > 63:
-                raise ValueError("truncated number")
-            byte = self._data[self._offset]
-            self._offset += 1
-            value |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return value
-            shift += 7
+        value, self._offset = read_varint(self._data, self._offset)
+        return value
 
-    def skip_bytes(self) -> None:
-        """Skips a length-prefixed string."""
+    def string(self) -> bytes:
+        """Reads a length-prefixed string."""
         size = self.number()
         if self._offset + size > len(self._data):
             raise ValueError("truncated bytes")
         self._offset += size
+        return self._data[self._offset - size : self._offset]
 
     def more(self) -> bool:
         return self._offset < len(self._data)
+
+
+def _place(level: int, smallest: bytes, largest: bytes) -> Place:
+    sequence = int.from_bytes(smallest[1 - KEY_SUFFIX_SIZE :], "little")
+    return Place(level, smallest[:-KEY_SUFFIX_SIZE], -sequence, largest[:-KEY_SUFFIX_SIZE])
 
 
 def _apply(manifest: Manifest, data: bytes) -> None:
@@ -78,27 +101,29 @@ def _apply(manifest: Manifest, data: bytes) -> None:
     while fields.more():
         tag = fields.number()
         if tag == _COMPARATOR:
-            fields.skip_bytes()
+            fields.string()
         elif tag == _LOG_NUMBER:
             manifest.log_number = fields.number()
         elif tag == _PREVIOUS_LOG:
             manifest.previous_log = fields.number()
         elif tag in (_NEXT_FILE, _LAST_SEQUENCE):
             fields.number()
+            manifest.is_complete = True
         elif tag == _COMPACT_POINTER:
             fields.number()  # the level
-            fields.skip_bytes()  # a key
+            fields.string()  # a key
         elif tag == _DELETED_FILE:
             fields.number()  # the level
             file_number = fields.number()
             manifest.tables.pop(file_number, None)
+            manifest.places.pop(file_number, None)
         elif tag == _NEW_FILE:
-            fields.number()  # the level
+            level = fields.number()
             file_number = fields.number()
-            file_size = fields.number()
-            manifest.tables[file_number] = file_size
-            fields.skip_bytes()  # the smallest key
-            fields.skip_bytes()  # the largest key
+            manifest.tables[file_number] = fields.number()
+            smallest = fields.string()
+            largest = fields.string()
+            manifest.places[file_number] = _place(level, smallest, largest)
         else:
             raise ValueError(f"unknown field {tag}")
 

@@ -1,12 +1,12 @@
 """Checks a LevelDB database before it is opened, and creates new databases atomically.
 
 A damaged database must stay unchanged, so that it can be repaired. But LevelDB rewrites files when
-it opens a database. `check_folder` therefore opens and checks a temporary copy. If the checks pass,
-`open_folder` opens the original.
+it opens a database. `check_folder` therefore reads the files without LevelDB (`closed.py`), which
+needs no disk space. If the checks pass, `open_folder` opens the database.
 
 A power cut can leave a "torn end": an incomplete last record in a write-ahead file or in the
-manifest. That is not damage, because the record was never acknowledged. Torn ends are left out of
-the copy. Later they are cut off the original, and their bytes are saved in `set-aside/`.
+manifest. That is not damage, because the record was never acknowledged. The checks ignore torn
+ends. Later they are cut off, and their bytes are saved in `set-aside/`.
 """
 
 import os
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.storage.errors import DataDamaged, NewerFormat, OlderFormat, StorageFailed
+from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import (
     SET_ASIDE,
     discard_unfinished,
@@ -27,6 +27,7 @@ from cluster.storage.folder.files import (
     sync_file,
     sync_tree,
 )
+from cluster.storage.leveldb.closed import ClosedDatabase
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.manifest import Manifest, live_logs, read_manifest, table_path
 from cluster.storage.leveldb.side_files import side_file_paths
@@ -49,7 +50,7 @@ class Condition:
         return self.manifest.path, self.manifest.end
 
 
-# A function that checks the content of the open copy, and raises an error to refuse it.
+# A function that checks the content of a database, and raises an error to refuse it.
 Verify = Callable[[Database, Condition], None]
 
 
@@ -101,8 +102,9 @@ def _damage_in_the_middle(torn_log: Scan) -> DataDamaged:
 def copy_folder(condition: Condition, target: Path) -> None:
     """Copies an examined database to the new folder `target`, leaving out torn ends.
 
-    Tables are hard-linked if the file system allows it, and so are the "side files" that taskq
-    keeps in the database's folder. This is safe because LevelDB modifies neither. Raises OSError.
+    Only a repair needs this. Tables are hard-linked if the file system allows it, and so are the
+    "side files" that taskq keeps in the database's folder. This is safe because LevelDB modifies
+    neither. Raises OSError.
     """
     target.mkdir()
     source = condition.directory
@@ -119,41 +121,13 @@ def copy_folder(condition: Condition, target: Path) -> None:
         (target / path.name).write_bytes(content[:valid_size])
 
 
-def relocated(damage: DataDamaged, directory: Path) -> DataDamaged:
-    """Rewrites an error about the copy so that it names the original file in `directory`.
-
-    If the file exists only in the copy, the new error names `directory` itself.
-    """
-    if damage.path.parent == directory or damage.path == directory:
-        return damage
-    original = directory / damage.path.name
-    if original.is_file():
-        return DataDamaged(original, damage.problem, offset=damage.offset)
-    return DataDamaged(directory, damage.problem)
-
-
 def check_copy(condition: Condition, verify: Verify) -> None:
-    """Runs `verify` on a temporary copy of the database.
+    """Runs `verify` on the content that the database has without its torn ends.
 
-    Raises OSError, or the errors that `verify` raises.
+    Raises DataDamaged, OSError, or the errors that `verify` raises.
     """
-    directory = condition.directory
-    copy = directory.with_name(directory.name + ".checking")
-    discard_unfinished(copy)
-    try:
-        copy_folder(condition, copy)
-        database = Database.open(copy, create=False)
-        try:
-            verify(database, condition)
-        finally:
-            database.close()
-    except DataDamaged as damage:
-        raise relocated(damage, directory) from damage
-    except (NewerFormat, OlderFormat) as error:
-        # Name the original folder in the error, instead of the copy.
-        raise type(error)(directory, error.found, error.known) from error
-    finally:
-        discard_unfinished(copy)
+    logs = {log.path: condition.cuts.get(log.path, log.size) for log in condition.logs}
+    verify(ClosedDatabase(condition.directory, condition.manifest, logs), condition)
 
 
 def cut_torn_ends(condition: Condition) -> None:
@@ -176,7 +150,7 @@ def cut_torn_ends(condition: Condition) -> None:
 
 
 def check_folder(directory: Path, verify: Verify) -> Condition:
-    """Examines a database and runs `verify` on a copy of it, without changing the original.
+    """Examines a database and runs `verify` on its content, without changing any file.
 
     Returns the argument for `open_folder`. Raises DataDamaged or FolderRefused if the database is
     refused, and StorageFailed if it cannot be checked.

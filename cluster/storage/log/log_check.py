@@ -3,8 +3,8 @@
 The log is written in numbered batches. Each batch stores a `Head` with the log's metadata, such as
 its first and last index. The checks compare the stored entries with the newest head.
 
-The checks read a copy of the whole log before the original is opened. That is affordable, because
-a node regularly drops the entries that it has applied and saved.
+The checks read the whole log before it is opened. That is affordable, because a node regularly
+drops the entries that it has applied and saved.
 """
 
 import struct

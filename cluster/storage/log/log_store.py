@@ -27,7 +27,7 @@ from cluster.storage.folder.witness import (
     lacks_slot,
     read_witness,
 )
-from cluster.storage.leveldb.batches import FENCE, Batches, batch_key
+from cluster.storage.leveldb.batches import FENCE, Batches, batch_key, check_same_batch
 from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
@@ -149,7 +149,7 @@ class LogStore:
 
     @classmethod
     def check(cls, directory: Path, witness: Path, recovery: Recovery | None = None) -> CheckedLog:
-        """Checks a copy of the log, leaving the original unchanged. Raises the errors of `open`."""
+        """Checks the log without changing it. Raises the errors of `open`."""
         attestation = _read_attestation(witness)
         if is_missing_or_empty(directory):
             raise _missing_log_error(directory, attestation)
@@ -176,6 +176,7 @@ class LogStore:
         database = open_folder(checked.condition)
         try:
             number, head = read_head(database)
+            check_same_batch(database, number, checked.number)
             opened = Opened.TORN_TAIL if checked.condition.cuts else Opened.INTACT
             if checked.attestation is None:
                 number, head = _mark_uncertain(database, number, head)

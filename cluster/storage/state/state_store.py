@@ -24,7 +24,14 @@ from typing import NamedTuple
 
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
-from cluster.storage.leveldb.batches import FENCE, Batches, batch_key, check_batches, newest_batch
+from cluster.storage.leveldb.batches import (
+    FENCE,
+    Batches,
+    batch_key,
+    check_batches,
+    check_same_batch,
+    newest_batch,
+)
 from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
@@ -183,7 +190,7 @@ class StateStore:
 
     @classmethod
     def open(cls, directory: Path, *, create: bool = True) -> StateStore:
-        """Checks a copy of the state for damage, and then opens the state.
+        """Checks the state for damage, and then opens it.
 
         With `create`, a missing or empty folder becomes an empty state. A partly written last batch
         is discarded, which is safe because the log still has its entries.
@@ -196,11 +203,11 @@ class StateStore:
 
     @classmethod
     def check(cls, directory: Path, *, with_volumes: bool = True) -> CheckedState:
-        """Checks a copy of an existing state for damage. Raises the same errors as `open`.
+        """Checks an existing state for damage. Raises the same errors as `open`.
 
         If `with_volumes` is false, incomplete volumes are reported by `damage` of the open state.
         """
-        heads: list[StateHead] = []  # receives the head while the copy is open
+        heads: list[StateHead] = []  # carries the result out of `verify`
 
         def verify(database: OrderedStore, condition: Condition) -> None:
             _verify_heads(database, condition)
@@ -223,6 +230,7 @@ class StateStore:
             write_buffer_size=WRITE_BUFFER_SIZE,
         )
         try:
+            check_same_batch(database, read_state_head(database).number, checked.number)
             return cls(database, torn=bool(checked.condition.cuts))
         except BaseException:
             database.close()  # LevelDB would otherwise refuse this path until the process exits

@@ -87,7 +87,8 @@ def _ending_merges() -> Iterator[None]:
     real_init = Database.__init__
 
     def init(database: Database, handle: Any, *args: Any, **keywords: Any) -> None:
-        handles.append(handle)
+        if handle is not None:  # a `ClosedDatabase` has none
+            handles.append(handle)
         real_init(database, handle, *args, **keywords)
 
     with pytest.MonkeyPatch.context() as patch:
