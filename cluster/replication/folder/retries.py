@@ -44,8 +44,10 @@ class DiskRetries:
         """Records that the disk works again."""
         self._reopened_at = asyncio.get_running_loop().time()
 
-    async def until_done(self, step: Callable[[], object], *, is_start: bool = False) -> None:
-        """Retries a step that uses the disk until it succeeds.
+    async def until_done[Result](
+        self, step: Callable[[], Result], *, is_start: bool = False
+    ) -> Result:
+        """Retries a step that uses the disk until it succeeds, and returns what `step` returned.
 
         With `is_start`, errors that need an operator are raised, such as a missing permission.
         """
@@ -57,7 +59,7 @@ class DiskRetries:
                 if isawaitable(result):
                     await result
                 self.folder_gone = False
-                return
+                return result
             except StorageFailed as error:
                 if is_start and not error.may_pass:
                     raise
