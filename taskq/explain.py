@@ -12,6 +12,8 @@ from taskq.fields import Kind, ListOf, MapOf, Maybe, Record, compile_kind, count
 
 # The maximum number of characters with which an error text quotes a value.
 SHOWN_SIZE_MAX = 60
+# No valid message has arrays that are nested more deeply than this.
+_DEPTH_MAX = 10
 
 
 def explain(shape: type, values: Any, path: str = "") -> str:
@@ -34,6 +36,18 @@ def explain(shape: type, values: Any, path: str = "") -> str:
         if problem:
             return problem
     return ""
+
+
+def explain_message(message: tuple[Any, ...]) -> str:
+    """Like `explain`, for an instance of a shape, whose records may be instances as well."""
+    return explain(type(message), _as_lists(message, _DEPTH_MAX))
+
+
+def _as_lists(value: Any, depth: int) -> Any:
+    """Returns a value with lists in place of tuples, as a node would decode it."""
+    if depth and isinstance(value, (tuple, list)):
+        return [_as_lists(item, depth - 1) for item in value]
+    return value
 
 
 def is_field_count_error(message: str, request_name: str) -> bool:
@@ -85,6 +99,8 @@ def shown(value: object) -> str:
     """Returns a short representation of a value. It is fast even if the value is very large."""
     if isinstance(value, (bytes, list, dict)):
         return f"{type(value).__name__} of {len(value)}"
+    if isinstance(value, int) and abs(value) >= 10**SHOWN_SIZE_MAX:
+        return f"int of {value.bit_length()} bits"  # repr() refuses very long integers.
     if isinstance(value, str):
         # Truncate before calling repr(), because the string may be megabytes long.
         value = value[:SHOWN_SIZE_MAX]

@@ -107,6 +107,19 @@ class Greeter:
             for session in self._clients.authenticated:
                 session.announce(frame)
 
+    def show_life(self) -> None:
+        """Repeats the announcement to the clients whose pings cannot get through at the moment.
+
+        They would otherwise take a slow upload, or a pause in reading, for a broken network path.
+        """
+        held_up = [
+            session for session in self._clients.authenticated if session.reading.check_holdup()
+        ]
+        if held_up:
+            frame = announcement(self._hello_reply())
+            for session in held_up:
+                session.announce(frame)
+
     def _hello_reply(self) -> HelloReply:
         replica = self._dispatcher.replica
         settings = replica.machine.settings

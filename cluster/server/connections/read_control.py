@@ -16,6 +16,7 @@ class ReadControl:
 
     __slots__ = (
         "_active_at",
+        "_has_partial_read",
         "_loop",
         "_progress",
         "awaits_turn",
@@ -29,6 +30,7 @@ class ReadControl:
         self.is_paused = False  # whether the transport is paused, for any reason
         self._active_at = opened_at  # when the idle timeout was last reset
         self._progress = 0  # bytes of an incomplete frame received since the idle timeout's reset
+        self._has_partial_read = False  # whether a read has completed no frame since the last check
 
         # The reasons not to read.
         self.paused_by_node = False  # the node is at its memory limit
@@ -55,6 +57,7 @@ class ReadControl:
         """Restarts the idle timeout."""
         self._active_at = now
         self._progress = 0
+        self._has_partial_read = False
 
     def count_partial_frame(self, size: int, now: float) -> None:
         """Counts `size` received bytes that did not complete a frame.
@@ -65,6 +68,16 @@ class ReadControl:
         self._progress += size
         if self._progress >= PROGRESS_SIZE:
             self.reset_idle_time(now)
+        self._has_partial_read = True
+
+    def check_holdup(self) -> bool:
+        """Returns whether a ping would be held up, by a pause or by a frame that is arriving.
+
+        A frame counts only if more of it has arrived since the previous call.
+        """
+        is_held_up = self.is_paused or self._has_partial_read
+        self._has_partial_read = False
+        return is_held_up
 
     def is_idle(self, now: float, idle_secs: float) -> bool:
         """Returns whether the node has waited longer than `idle_secs` for the client's data."""

@@ -1,6 +1,7 @@
 """Checks all client connections once a second, and closes those that must not stay open.
 
-This *sweep* enforces all connection timeouts, so no request needs its own timer.
+This *sweep* enforces all connection timeouts, so no request needs its own timer. A faster timer
+closes abandoned connections, and sends signs of life (see `Greeter.show_life`).
 """
 
 import asyncio
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 log = structlog.get_logger("cluster.server.connections.sessions")
 
 SWEEP_SECS = 1.0
+# The time between signs of life. Clients count on several within `liveness.SILENT_SECONDS`.
+LIFE_SECS = 0.5
 # The `poll` event for a peer that has closed its connection, or 0 if the system has none.
 _PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
 
@@ -29,21 +32,30 @@ class Sweep:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self._timer: asyncio.TimerHandle | None = None  # the timer of the next sweep
+        self._life_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Schedules the next sweep."""
+        """Starts both timers."""
         self._timer = self._sessions.loop.call_later(SWEEP_SECS, self._sweep)
+        self._life_timer = self._sessions.loop.call_later(LIFE_SECS, self._show_life)
 
     def stop(self) -> None:
-        """Cancels the next sweep."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        """Cancels both timers."""
+        for timer in (self._timer, self._life_timer):
+            if timer is not None:
+                timer.cancel()
+
+    def _show_life(self) -> None:
+        sessions = self._sessions
+        self._life_timer = sessions.loop.call_later(LIFE_SECS, self._show_life)
+        for session in _departed(sessions.clients.authenticated):
+            session.abort("gone")
+        sessions.greeter.show_life()
 
     def _sweep(self) -> None:
-        """Closes connections that have timed out, are abandoned, or use too much memory."""
-        self.start()
+        """Closes connections that have timed out, or use too much memory."""
         sessions = self._sessions
+        self._timer = sessions.loop.call_later(SWEEP_SECS, self._sweep)
         now = sessions.loop.time()
         for session in sessions.all():
             session.review()
@@ -51,8 +63,6 @@ class Sweep:
             if reason:
                 log.debug("a connection was closed", reason=reason, address=session.peer)
                 session.abort(reason)
-        for session in _departed(sessions.clients.authenticated):
-            session.abort("gone")
         for uploader in sessions.uploads.overdue():
             log.warning(
                 "a connection was closed: its large request was arriving too slowly, and those of"

@@ -58,6 +58,7 @@ class Call:
         "connection",
         "deadline",
         "first_sent",
+        "frame_size",
         "future",
         "has_waited_for_room",
         "is_long_poll",
@@ -91,6 +92,7 @@ class Call:
         # The `Connection` on which the call is in flight, or None. The connection sets this.
         self.connection: Any = None
         self.request_id = 0  # The request's number on that connection.
+        self.frame_size = 0  # The size of that request, which may be a batch of several calls.
         self.cluster_id = ""  # The cluster that received the last attempt.
         self.unknown = False  # Whether an attempt may have been carried out without an answer.
         self.first_sent: float | None = None  # The time of the first attempt.

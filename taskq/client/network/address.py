@@ -9,6 +9,7 @@ The scheme `taskqs://` selects TLS. Such a URL may end with the paths of certifi
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
+from taskq.client.network.credential import KEY_LENGTH_MAX
 from taskq.client.network.tls import NO_FILES, TlsFiles
 from taskq.text.host import flaw_of
 from taskq.text.spelling import plain, trimmed
@@ -73,6 +74,8 @@ def parse_url(url: str) -> ClusterUrl:
         addresses.append(_parse_part(host_and_port, f"url: host {number}"))
     # Trim the key, because it may have been read from a file together with its newline.
     key = trimmed(unquote(credential)) if at_sign else None
+    if key is not None and len(key) > KEY_LENGTH_MAX:
+        raise ValueError(f"url: the key before '@' must have at most {KEY_LENGTH_MAX} characters")
     return ClusterUrl(tuple(addresses), key, tls, files)
 
 

@@ -56,7 +56,7 @@ class Dialer:
     - `tls`: supplies the TLS context, or is None for plain TCP.
     - `cluster`: rejects nodes that belong to a different cluster.
     - `stays`: use only the configured addresses, and ignore the list of members.
-    - `reach`: connects to the node, instead of TCP.
+    - `reach`: connects to the node, instead of TCP. It implies `stays`.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Dialer:
     ) -> None:
         self._reach_node = reach
         self._target = target
-        self._stays = stays
+        self.stays = stays or reach is not None
         self._make = make
         self._tls = tls
         self._cluster = cluster
@@ -85,7 +85,7 @@ class Dialer:
         """Stores the members that a node has listed. Members with invalid addresses are ignored."""
         self._cluster.met(hello.cluster_id)
         members: dict[str, Address] = {}
-        listed = () if self._stays else hello.members
+        listed = () if self.stays else hello.members
         for node_id, text in listed:
             try:
                 members[node_id] = parse_address(text)

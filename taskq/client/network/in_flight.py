@@ -7,12 +7,8 @@ there is something to return. All other requests are urgent.
 from taskq.client.calls.call import Call
 from taskq.limits import KIB
 
-# A frame of this size counts as large. While it is being uploaded, a healthy node may seem silent,
-# because pings are queued behind the frame.
+# A frame of this size counts as large. On a slow network, it delays the frames behind it.
 LARGE_SIZE = 256 * KIB
-# The slowest expected upload, in bytes per second. A silent node does not count as dead while it
-# could still be receiving large requests at this rate.
-SLOWEST_RATE = 32 * KIB
 
 
 class InFlight:
@@ -24,7 +20,7 @@ class InFlight:
         self.requests: dict[int, list[Call]] = {}
         self.count_max = 1  # No calls are sent while this many requests are in flight.
         self.parked_count = 0  # The number of long polls.
-        self.large_sizes: dict[int, int] = {}  # The size of each large request, by id.
+        self.large_ids: set[int] = set()  # The ids of the large requests.
 
     def has_urgent(self) -> bool:
         """Returns whether any urgent request is in flight."""
@@ -38,7 +34,7 @@ class InFlight:
         """Forgets all requests, and returns their calls."""
         calls = self.calls()
         self.requests.clear()
-        self.large_sizes.clear()
+        self.large_ids.clear()
         return calls
 
     def is_awaited(self, *, counts_long_polls: bool) -> bool:
@@ -52,10 +48,14 @@ class InFlight:
                     return True
         return False
 
-    def upload_seconds(self) -> float:
-        """Returns how long a slow network may need to upload the pending large requests."""
+    def awaited_size(self) -> int:
+        """Returns the total size of the requests for whose replies a call still waits."""
         size = 0
-        for request_id, request_size in self.large_sizes.items():
-            if not all(call.future.done() for call in self.requests[request_id]):
-                size += request_size
-        return size / SLOWEST_RATE
+        for calls in self.requests.values():
+            if not all(call.future.done() for call in calls):
+                size += calls[0].frame_size
+        return size
+
+    def has_resent_call(self) -> bool:
+        """Returns whether a waiting call has already lost the answer to an earlier attempt."""
+        return any(call.unknown and not call.future.done() for call in self.calls())

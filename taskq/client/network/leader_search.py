@@ -5,12 +5,14 @@ rules:
 
 - If the connected node names another node as the leader, the link moves to that node.
 - If that leader is unreachable, the connected node is pinged again later.
-- If the connected node is silent, or knows no leader for a while, the other nodes are asked.
+- If the connected node is quiet, or knows no leader for a while, the other nodes are asked.
+- If the connection is silent (see `liveness.py`), the first new connection replaces it. The link
+  then avoids the silent node for a while, even if that node leads.
 - While long polls are waiting, the node is pinged regularly. A long poll is a request that the node
   holds until it has something to return. Silence is then normal, so only a ping reveals a failure.
 
 Followers forward requests to the leader, so a move is normally just an optimization. It is
-essential if the connected node is cut off from the cluster.
+essential if the connected node is cut off from the cluster or from the client.
 """
 
 import asyncio
@@ -22,7 +24,8 @@ from taskq.client.network.connection import Connection
 from taskq.client.network.dial import CONNECT_SECONDS, Dialer
 from taskq.client.network.tls import TlsRefused
 from taskq.client.runtime.jitter import jitter
-from taskq.errors import ConnectionFailed, TaskqError
+from taskq.client.runtime.real_sleep import real_sleep_async
+from taskq.errors import RequestRefused, TaskqError
 from taskq.results import HelloReply
 
 _log = logging.getLogger("taskq.client")
@@ -41,6 +44,11 @@ WATCH_SECONDS = 1.0
 MOVE_SECONDS = 0.1
 # The timeout for asking another node who the leader is.
 ASK_SECONDS = 0.5
+# How long the link avoids a node that was silent. A faulty path may still let handshakes through,
+# so the time doubles if the node is silent again within RELAPSE_SECONDS after it.
+AVOID_SECONDS = 5.0
+AVOID_SECONDS_MAX = 300.0
+RELAPSE_SECONDS = 30.0
 
 
 class LeaderSearch:
@@ -67,6 +75,10 @@ class LeaderSearch:
         self._watch_timer: asyncio.TimerHandle | None = None  # The next regular ping.
         self._moving: asyncio.Task[None] | None = None  # Connects to the leader.
         self._asking: asyncio.Task[None] | None = None  # Asks the other nodes.
+        self._probing: asyncio.Task[None] | None = None  # Checks that a quiet node is reachable.
+        self._avoided_node = ""  # The id of the node that was silent last.
+        self._avoided_until = float("-inf")
+        self._avoid_seconds = AVOID_SECONDS
         self._retry_timer: asyncio.TimerHandle | None = None  # The next ping after a failed move.
         self._retry_seconds = RETRY_SECONDS
         # A connection whose node knows no leader, and the timer for asking the other nodes.
@@ -78,7 +90,7 @@ class LeaderSearch:
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
         """The background tasks that are in progress."""
-        return [task for task in (self._moving, self._asking) if task is not None]
+        return [task for task in (self._moving, self._asking, self._probing) if task is not None]
 
     def stop(self) -> None:
         """Stops the search permanently."""
@@ -102,8 +114,7 @@ class LeaderSearch:
             return
         self.watch()
         connection = self._current()
-        # A ping is useful only if there are other nodes to move to.
-        if connection is not None and connection.usable and self._dialer.others(connection):
+        if connection is not None and connection.usable and not self._dialer.stays:
             connection.ping()  # A reply leads to `seen`, and silence leads to `suspected`.
 
     # --- events from connections -------------------------------------------------------------
@@ -120,29 +131,40 @@ class LeaderSearch:
         self._leaderless_seconds = LEADERLESS_SECONDS
         if leader == hello.node_id:
             self._retry_seconds = RETRY_SECONDS
+        elif leader == self._avoided_node and self._loop.time() < self._avoided_until:
+            self._schedule_retry(connection)
         elif self._moving is None:
             self._moving = self._loop.create_task(self._move(connection, leader))
 
     def announced(self, connection: Connection, hello: HelloReply) -> None:
-        """Handles the announcement of a new leader, after a short random delay."""
+        """Handles the announcement of a leader, after a short random delay."""
         self._dialer.learn(hello)
         pause = jitter().uniform(0, MOVE_SECONDS)
         self._loop.call_later(pause, self.seen, connection, hello.leader)
 
     def suspected(self, connection: Connection) -> None:
-        """Asks the other nodes who the leader is, because the connected node has gone silent."""
-        self._start_asking_others(connection, "the node was silent, and another node answered")
+        """Looks for a better connection, because the main connection has gone quiet."""
+        if self._stopped or self._dialer.stays:
+            return
+        if self._probing is None and connection.may_be_transferring:
+            self._probing = self._loop.create_task(self._probe(connection))
+        self._start_asking_others(connection, leaderless=False)
 
-    def _start_asking_others(
-        self, connection: Connection, reason: str, *, leaderless: bool = False
-    ) -> None:
-        if connection is self._current() and self._asking is None and not self._stopped:
-            others = self._dialer.others(connection)
-            if others:
-                # Vary the order, because the first node may also be cut off from the cluster.
-                jitter().shuffle(others)
-                search = self._ask_others(connection, others, reason, leaderless=leaderless)
-                self._asking = self._loop.create_task(search)
+    def _start_asking_others(self, connection: Connection, *, leaderless: bool) -> None:
+        if self._asking is not None or self._stopped:
+            return
+        addresses = self._dialer.others(connection)
+        # Vary the order, because the first node may also be cut off from the cluster.
+        jitter().shuffle(addresses)
+        seconds = ASK_SECONDS
+        if connection.is_silent and connection.address is not None:
+            # A firewall may have forgotten only this connection. The address is tried twice,
+            # because a load balancer may send the first attempt down the silent path.
+            addresses += [connection.address, connection.address]
+            seconds = CONNECT_SECONDS
+        if addresses:
+            search = self._ask_others(connection, addresses, seconds, leaderless=leaderless)
+            self._asking = self._loop.create_task(search)
 
     # --- moving to the leader ----------------------------------------------------------------
 
@@ -216,9 +238,7 @@ class LeaderSearch:
     def _on_leaderless_timer(self, connection: Connection) -> None:
         self._leaderless = None
         if connection is self._current() and connection.usable:
-            self._start_asking_others(
-                connection, "the node knew no leader, and another node did", leaderless=True
-            )
+            self._start_asking_others(connection, leaderless=True)
             # Repeat until the reply to a ping names a leader.
             self._start_leaderless_timer(connection)
             connection.ping()
@@ -229,17 +249,31 @@ class LeaderSearch:
             timer.cancel()
             self._leaderless = None
 
+    async def _probe(self, suspect: Connection) -> None:
+        """Tells a slow transfer from a silent path, by opening another connection to the node."""
+        assert suspect.address is not None
+        try:
+            probe = await self._dialer.connect(suspect.address, CONNECT_SECONDS)
+        except RequestRefused:
+            pass  # A refusal has come over the same path.
+        except TaskqError:
+            suspect.note_unreachable()
+        else:
+            probe.drain()
+        await real_sleep_async(ASK_SECONDS)  # The pause before the next probe.
+        self._probing = None
+
     async def _ask_others(
-        self, suspect: Connection, others: list[Address], reason: str, *, leaderless: bool
+        self, suspect: Connection, addresses: list[Address], seconds: float, *, leaderless: bool
     ) -> None:
-        """Connects to another node, and switches to it if it is better than the suspect node.
+        """Opens a new connection, and switches to it if it is better than the suspect connection.
 
         If `leaderless` is true, the suspect node answers but knows no leader. Otherwise it is
-        silent.
+        quiet.
         """
         try:
             avoided = self._dialer.addresses_of(suspect)
-            other = await self._dialer.race(others, ASK_SECONDS, avoided)
+            other = await self._dialer.race(addresses, seconds, avoided)
         except TaskqError:
             return
         finally:
@@ -248,27 +282,38 @@ class LeaderSearch:
         if not is_in_use or not self._should_switch(suspect, other, leaderless=leaderless):
             other.drain()
             return
+        assert suspect.hello is not None
         assert other.hello is not None
-        leader = other.hello.leader
+        if suspect.is_silent:
+            self._avoid(suspect.hello.node_id)
         self._adopt(other)
-        suspect.abort(ConnectionFailed(reason))
-        self.seen(other, leader)
+        fault = "knew no leader" if leaderless else "was silent"
+        suspect.abandon(f"the node {fault}, and the client left it")
+        self.seen(other, other.hello.leader)
 
     def _should_switch(self, suspect: Connection, other: Connection, *, leaderless: bool) -> bool:
         assert suspect.hello is not None
         assert other.hello is not None
-        if suspect.hello.node_id == other.hello.node_id:
-            return False  # Both connections lead to the same node.
-        if suspect.hello.node_id == other.hello.leader:
-            return False  # The suspect node is still the leader.
         # The Raft term is a number that increases with each election.
         if other.hello.term < suspect.hello.term:
             return False  # The other node has missed an election.
+        if suspect.is_silent:
+            return True
+        if suspect.hello.node_id in (other.hello.node_id, other.hello.leader):
+            return False  # Both connections lead to the same node, or the suspect node still leads.
         if leaderless:
             is_still_leaderless = self._leaderless is not None
             return is_still_leaderless and bool(other.hello.leader)
-        if other.hello.term > suspect.hello.term:
-            return True  # There has been an election that the suspect node has not reported.
-        # Stay if the node may be silent only because it is receiving a large request. A switch
-        # would restart the upload, and the next node would seem just as silent.
-        return not suspect.may_be_uploading
+        # Switch if there has been an election that the suspect node has not reported.
+        return other.hello.term > suspect.hello.term
+
+    def _avoid(self, node_id: str) -> None:
+        """Keeps the link from moving to a node for a while."""
+        now = self._loop.time()
+        is_relapse = node_id == self._avoided_node and now < self._avoided_until + RELAPSE_SECONDS
+        if is_relapse:
+            self._avoid_seconds = min(2 * self._avoid_seconds, AVOID_SECONDS_MAX)
+        else:
+            self._avoid_seconds = AVOID_SECONDS
+        self._avoided_node = node_id
+        self._avoided_until = now + self._avoid_seconds

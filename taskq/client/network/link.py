@@ -390,14 +390,14 @@ class Link:
 
     def suspected(self, connection: Connection) -> None:
         """Handles a node that has gone silent while requests are in flight."""
-        if connection in self._draining and self._has_missed_election(connection):
-            connection.abort(ConnectionFailed("the node was silent, and another node answered"))
-        else:
+        if connection is self._connection:
             self._search.suspected(connection)
+        elif connection.is_silent or self._has_missed_election(connection):
+            connection.abandon("the node was silent")  # Its calls go to the main connection.
 
     def _has_missed_election(self, connection: Connection) -> bool:
-        """Returns whether a connection's node has an older Raft term than the main connection's."""
-        if self.hello is None or connection.hello is None:
+        """Returns whether a former main connection has an older Raft term than the present one."""
+        if connection not in self._draining or self.hello is None or connection.hello is None:
             return False
         return connection.hello.term < self.hello.term
 

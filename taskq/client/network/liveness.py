@@ -1,7 +1,11 @@
 """Decides whether the node at the other end of a `Connection` is still responding.
 
-A silent node is first pinged, then suspected of having lost its leadership, and finally counted as
-dead.
+A quiet node is first pinged, and then suspected of having lost its leadership. If the ping stays
+unanswered, the connection counts as *silent*, and the client replaces it with any that works. If it
+finds none, the connection finally counts as dead.
+
+A node cannot see a ping that is behind a large request, or while it has stopped reading. It then
+shows that it is alive by repeating its announcement of the leader.
 
 A long poll is a request that the node holds ("parks") until there is something to return. All other
 requests are urgent. Silence is noticed sooner while an urgent request is in flight.
@@ -12,6 +16,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from taskq.client.network.in_flight import InFlight
+from taskq.limits import KIB
 
 # A tick is the normal time between two health checks. It is the node's timeout for idle
 # connections, divided by this number.
@@ -29,6 +34,14 @@ PROBE_SECONDS = 0.3
 # After this much silence, other nodes are asked who the leader is. That is necessary because a
 # machine that hangs does not close its connections.
 SUSPECT_SECONDS = 0.6
+# A connection is silent if nothing has followed a ping for this long.
+SILENT_SECONDS = 1.5
+# The slowest expected network, in bytes per second.
+_SLOWEST_RATE: Final = 32 * KIB
+# A transfer may stall for this long before it is started again, if the node is still reachable.
+STALL_SECONDS = 4.0
+# This many received bytes are a sign of life, because the reply to a ping may be behind them.
+_PROGRESS_SIZE: Final = 4 * KIB
 # The time between health checks while urgent requests are in flight.
 FAST_TICK_SECONDS = 0.15
 # The faster checks continue for at least this long, even if those requests are answered.
@@ -54,7 +67,11 @@ class Liveness:
         self._tick_seconds = 0.0  # The normal time between two checks.
         self._tick_handle: asyncio.TimerHandle | None = None
         self._tick_at = 0.0  # When the next check is due.
-        self.received_at = 0.0  # When the node last showed a sign of life.
+        self._alive_at = 0.0  # When the node last showed a sign of life.
+        self._received_at = 0.0  # When the last bytes arrived.
+        self._received_size = 0  # The bytes that have arrived since the last sign of life.
+        self._arriving_size = 0  # The full size of a reply that has begun to arrive.
+        self.unreachable_at = 0.0  # When a new connection to the node last got no answer.
         self._awaiting_since = 0.0  # Since when requests have been in flight without a break.
         self._urgent_since = 0.0  # The same for urgent requests.
         self.pinged_at = 0.0  # When the last ping was sent.
@@ -80,8 +97,25 @@ class Liveness:
     def connected(self) -> None:
         """Records that the socket has been opened."""
         now = self._loop.time()
-        self.received_at = now
+        self._alive_at = now
         self._awaiting_since = now
+
+    def received(self, size: int, arriving_size: int) -> None:
+        """Records received bytes. `arriving_size` is that of the frame they leave incomplete.
+
+        A few replies to long polls are no sign of life. They still arrive when nothing reaches the
+        node any more.
+        """
+        self._received_at = self._loop.time()
+        self._received_size += size
+        self._arriving_size = arriving_size
+        if arriving_size or self._received_size >= _PROGRESS_SIZE:
+            self.note_life()
+
+    def note_life(self) -> None:
+        """Counts the last received bytes as a sign of life."""
+        self._alive_at = self._received_at
+        self._received_size = 0
 
     def expect_reply(self, is_long_poll: bool) -> None:
         """Starts timing a request. Call it before the request is added to those in flight.
@@ -103,13 +137,15 @@ class Liveness:
         """Checks the node's health. `buffered` is the current size of the write buffer."""
         if buffered < self._buffered_size:
             # The write buffer has shrunk, so the node is reading. That counts as a sign of life.
-            self.received_at = now
+            self._alive_at = now
         self._buffered_size = buffered
         quiet = self._quiet_seconds(now)
-        is_dead = quiet >= _DEAD_AFTER_TICKS * self._tick_seconds and not self.may_be_uploading()
+        is_dead = (
+            quiet >= _DEAD_AFTER_TICKS * self._tick_seconds and quiet >= self._transfer_seconds()
+        )
         urgent_quiet = 0.0  # How long the node has been silent with urgent requests in flight.
         if self._in_flight.has_urgent():
-            urgent_quiet = now - max(self.received_at, self._urgent_since)
+            urgent_quiet = now - max(self._alive_at, self._urgent_since)
         is_slow = urgent_quiet >= PROBE_SECONDS or quiet >= _PING_AFTER_TICKS * self._tick_seconds
         needs_keepalive = now - self.pinged_at >= _KEEPALIVE_TICKS * self._tick_seconds
         return Diagnosis(
@@ -126,15 +162,35 @@ class Liveness:
         else:
             self._schedule_tick(self._tick_seconds)
 
-    def may_be_uploading(self) -> bool:
-        """Returns whether the node may be silent only because it is receiving a large request."""
-        return self._quiet_seconds(self._loop.time()) < self._in_flight.upload_seconds()
+    def is_silent(self) -> bool:
+        """Returns whether the connection should be replaced, if another one can be opened."""
+        if not self._in_flight.has_urgent():
+            return False
+        # Count from the ping, because this process may have been too busy to send it in time.
+        since = max(self._alive_at, self._urgent_since, self.pinged_at)
+        return self._loop.time() - since >= SILENT_SECONDS and not self.may_be_transferring()
+
+    def may_be_transferring(self) -> bool:
+        """Returns whether a slow transfer to or from a reachable node may explain the silence."""
+        if self.unreachable_at > self._alive_at:
+            return False
+        seconds = self._transfer_seconds()
+        if self._in_flight.has_resent_call():
+            # Be more patient this time, or a slow transfer could be started again for ever.
+            patience = max(seconds, STALL_SECONDS)
+        else:
+            patience = min(seconds, STALL_SECONDS)
+        return self._quiet_seconds(self._loop.time()) < patience
+
+    def _transfer_seconds(self) -> float:
+        """Returns how long the slowest network needs for the frames that may be in transit."""
+        return (self._in_flight.awaited_size() + self._arriving_size) / _SLOWEST_RATE
 
     def _quiet_seconds(self, now: float) -> float:
         """Returns how long the node has been silent while requests were in flight."""
         if not self._in_flight.requests:
             return 0.0
-        return now - max(self.received_at, self._awaiting_since)
+        return now - max(self._alive_at, self._awaiting_since)
 
     def _schedule_tick(self, seconds: float) -> None:
         on_tick = self._on_tick

@@ -252,3 +252,11 @@ async def test_listings_come_page_by_page():
         assert listed == sorted(node.tasks)
         assert len([status async for status in client.tasks(limit=700)]) == 700
         assert node.count(c.ListTasks) == 3 + 2
+
+
+@pytest.mark.parametrize("exponent", [70, 70_000])
+async def test_an_integer_that_cannot_be_encoded_is_refused_with_its_field(exponent: int):
+    batch = c.SubmitTasks([c.SubmitTask(None, "q", priority=2**exponent)])
+    async with ScriptedNode() as node, AsyncClient(node.url) as client:
+        with pytest.raises(InvalidRequest, match=r"tasks\[0\].priority: .* 0 to 255"):
+            await client.send(batch)

@@ -14,7 +14,7 @@ from cluster.node import Addresses, serve
 from cluster.watched_files import WatchedFiles
 from taskq import AsyncClient
 from taskq.client.worker_session import AsyncWorkerSession
-from taskq.protocol.codec import Reply
+from taskq.protocol.codec import NO_REQUEST, Push, Reply
 from taskq.protocol.connection import ClientConnection
 from taskq.results import HelloReply
 from tests.integration.probes import asked
@@ -22,6 +22,13 @@ from tests.integration.probes import asked
 LOCAL = {"broker.host": "127.0.0.1", "broker.port": 0, "monitoring.prometheus_port": 0}
 # A test fails if its node does not answer within this time, which is far longer than needed.
 PATIENCE_SECS = 20.0
+
+
+def _is_answer(event: Reply | Push) -> bool:
+    """Returns False for a push, and for an announcement of the leader."""
+    if isinstance(event, Push):
+        return False
+    return event.request_id != NO_REQUEST or not isinstance(event.value, HelloReply)
 
 
 class Node:
@@ -97,7 +104,7 @@ class Link:
             if not data:
                 raise EOFError("closed by the node")
             events = self._connection.receive(data)
-            self._replies += [event for event in events if isinstance(event, Reply)]
+            self._replies += filter(_is_answer, events)
         return self._replies.pop(0)
 
     async def first_answered(self, *commands: Any) -> int:

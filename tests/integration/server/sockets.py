@@ -8,7 +8,8 @@ from typing import Any
 from cluster.server.access.access import Access
 from cluster.server.connections.tcp import BrokerServer
 from cluster.server.requests.quota import Quota
-from taskq.protocol.codec import Push
+from taskq.errors import Refusal
+from taskq.protocol.codec import NO_REQUEST, Push
 from taskq.protocol.connection import ClientConnection
 from tests.unit.server.memory_replica import MemoryReplica
 
@@ -30,7 +31,7 @@ class Client:
         for event in self.connection.receive(data):
             if isinstance(event, Push):
                 self.pushes.append(event.command)
-            else:
+            elif event.request_id != NO_REQUEST or isinstance(event.value, Refusal):
                 self.answers[event.request_id] = event.value
                 self.order.append(event.request_id)
         return bool(data)

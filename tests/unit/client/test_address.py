@@ -62,3 +62,8 @@ def test_any_text_is_an_address_or_a_value_error(text):
     except ValueError:
         return
     assert parse_address(str(address)) == address
+
+
+def test_a_key_that_is_too_long_is_refused_with_its_limit():
+    with pytest.raises(ValueError, match="at most 500 characters"):
+        parse_url(f"taskq://{'k' * 5_000}@host")
