@@ -38,6 +38,7 @@ from taskq.limits import DURATION_MS_MAX, KIB
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.protocol.frame import pack_frame
 from taskq.protocol.revive import revive, trimmed
+from taskq.protocol.undecodable import UndecodableRequest
 from taskq.protocol.unpack import (
     ARRAY_COUNT_LEAST,
     REQUEST_VALUE_COUNT_MAX,
@@ -185,7 +186,10 @@ def decode_request(frame_type: int, payload: bytes) -> Request | Rejected:
     Raises ProtocolError if the frame has no valid request id, because it then cannot be answered.
     """
     array_count = _array_count(frame_type)
-    envelope = unpack(payload, array_count, REQUEST_VALUE_COUNT_MAX)
+    try:
+        envelope = unpack(payload, array_count, REQUEST_VALUE_COUNT_MAX)
+    except ProtocolError as error:
+        return _reject_undecodable(frame_type, payload, error)
     if type(envelope) is not list or len(envelope) < 2:
         raise ProtocolError("a request must be an array [format, request id, deadline_ms, fields]")
     version = envelope[0]
@@ -215,6 +219,21 @@ def decode_request(frame_type: int, payload: bytes) -> Request | Rejected:
         size += estimate_overhead(command)
     # This is twice as fast as calling `Request(...)`.
     return tuple.__new__(Request, (request_id, message, command, deadline_ms, size, None, False))
+
+
+def _reject_undecodable(frame_type: int, payload: bytes, error: ProtocolError) -> Rejected:
+    """Refuses a request on which `unpack` has given up. Raises `error` if it has no valid id."""
+    request = UndecodableRequest(payload)
+    request_id = request.request_id()
+    if type(request_id) is not int or not 0 < request_id <= REQUEST_ID_MAX:
+        raise error
+    message = _REQUESTS.get(frame_type)
+    if message is None:
+        refusal = refuse(ErrorCode.UNKNOWN_MESSAGE, unknown_type_text(frame_type))
+    else:
+        problem = request.problem(message.shape) or str(error)
+        refusal = refuse(ErrorCode.INVALID_REQUEST, f"{message.name}: {problem}")
+    return Rejected(request_id, refusal)
 
 
 def encode_reply(pack: Pack, code: int, request_id: int, value: Any) -> bytes:

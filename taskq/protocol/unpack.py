@@ -30,7 +30,7 @@ PLAIN_SIZE_MAX = 256 * KIB
 # is not enough: an array is counted only once it is complete, so deeply nested arrays could
 # allocate much memory first.
 LONG_ARRAYS_SIZE_MAX = 2 * MIB
-# Some valid messages have longer arrays, but they all fit into `LONG_ARRAYS_SIZE_MAX`.
+# A few messages allow longer arrays. They are refused if they also exceed `LONG_ARRAYS_SIZE_MAX`.
 LARGE_ARRAY_COUNT_MAX = 2 * BATCH_COUNT_MAX
 # The maximum number of values in a payload. The largest valid payload is a page of 1,000 tasks with
 # their attempts and headers, which has fewer than 800,000 values.

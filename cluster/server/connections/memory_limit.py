@@ -39,21 +39,21 @@ class MemoryLimit:
         if not self.is_full():
             if not self._is_full_for_producers() or session.workers or session.remote:
                 return False
-        elif self._total.size >= 2 * quota.node_size_max:
+        elif self._total.limited_size() >= 2 * quota.node_size_max:
             return True
         return session.account.held_bytes() > quota.fair_size
 
     def is_full(self) -> bool:
         """Returns whether the node has reached its memory limit for requests and answers."""
         size_max = self._quota.node_size_max
-        return self._total.size >= size_max or self._replica.in_flight_bytes() >= size_max
+        return self._total.limited_size() >= size_max or self._replica.in_flight_bytes() >= size_max
 
     def _is_full_for_producers(self) -> bool:
         return self._total.producer_size >= self._quota.node_size_max // 2
 
     def is_fully_reserved(self) -> bool:
         """Returns whether the limit is reached, counting memory reserved for future answers."""
-        return self._total.size + self._total.reserved >= self._quota.node_size_max
+        return self._total.limited_size() + self._total.reserved >= self._quota.node_size_max
 
     def pause_reading(self, session: Requester) -> None:
         """Pauses a session until the node is below its memory limit."""
@@ -79,13 +79,13 @@ class MemoryLimit:
         If so, pausing the sessions has not freed enough memory.
         """
         was_full_before = self._is_full_at_last_check
-        self._is_full_at_last_check = self._total.size >= self._quota.node_size_max
+        self._is_full_at_last_check = self._total.limited_size() >= self._quota.node_size_max
         return was_full_before and self._is_full_at_last_check
 
     def close_largest(self, sessions: list[Requester]) -> None:
         """Closes the sessions that use the most memory, until the node is below its limit."""
         heaviest = sorted(sessions, key=lambda holder: holder.account.counted, reverse=True)
-        excess = self._total.size - self._quota.node_size_max
+        excess = self._total.limited_size() - self._quota.node_size_max
         for session in heaviest:
             if excess < 0:
                 break

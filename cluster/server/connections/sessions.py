@@ -53,7 +53,7 @@ class Sessions:
         self.loop = loop
         self.quota = quota
         self.counters = counters
-        self.total = Total()  # the memory that all sessions use
+        self.total = Total(quota.connection_size_max)  # the memory that all sessions use
         self.admission = Admission(loop, dispatcher.replica)
         # Limits how many large requests are received at once. Other senders wait for their turn.
         self.uploads = Uploads(loop, self.total, quota.upload_size_max)

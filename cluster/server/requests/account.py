@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from cluster.server.requests.quota import LARGE_REQUEST_SIZE, REQUEST_COST
-from taskq.limits import DEADLINE_MS_DEFAULT
+from taskq.limits import DEADLINE_MS_DEFAULT, FRAME_SIZE_MAX
 from taskq.protocol.codec import Rejected, Request
 from taskq.registry import Role
 
@@ -19,15 +19,35 @@ _PRODUCER = Role.PRODUCER
 
 
 class Total:
-    """The sum of all accounts of a node."""
+    """The sum of all accounts of a node. `connection_size_max` is the limit of one connection."""
 
-    __slots__ = ("large_size", "producer_size", "reserved", "size")
+    __slots__ = (
+        "connection_size_max",
+        "large_size",
+        "overdrawn",
+        "producer_size",
+        "reserved",
+        "size",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, connection_size_max: int) -> None:
+        self.connection_size_max = connection_size_max
+        self.overdrawn: set[Account] = set()  # the accounts that are above `connection_size_max`
         self.size = 0  # bytes in memory now, excluding reservations
         self.reserved = 0  # bytes reserved for future answers that hand tasks to workers
         self.large_size = 0  # bytes of the large requests in progress
         self.producer_size = 0  # bytes of the producers' requests in progress, such as submits
+
+    def limited_size(self) -> int:
+        """Returns the part of `size` that counts against the node's limit.
+
+        One connection may exceed its own limit by a frame, which is not counted. Otherwise a
+        request above the node's limit would stop the node from reading the rest of that request.
+        """
+        if not self.overdrawn:
+            return self.size
+        excess = max([account.counted for account in self.overdrawn]) - self.connection_size_max
+        return self.size - min(excess, FRAME_SIZE_MAX)
 
 
 class Account:
@@ -112,7 +132,12 @@ class Account:
     def update(self) -> None:
         """Brings the total up to date with this account."""
         size = self.held - self.reserved + self.incomplete + self.backlog.size
-        self._total.size += size - self.counted
+        total = self._total
+        total.size += size - self.counted
+        if size > total.connection_size_max:
+            total.overdrawn.add(self)
+        elif total.overdrawn:
+            total.overdrawn.discard(self)
         self.counted = size
 
 

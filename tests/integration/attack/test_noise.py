@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskq import commands, limits
-from taskq.errors import ProtocolError, Refusal
+from taskq.errors import Refusal
 from taskq.protocol.connection import ClientConnection
 from tests.integration.attack.victim import Stranger, Victim, under_attack
 
@@ -178,12 +178,11 @@ def test_a_pause_while_a_thousand_claims_wait(victim: Victim) -> None:
     victim.check([crowd, other])
 
 
-def test_a_bomb_ends_its_connection_alone(victim: Victim) -> None:
+def test_a_bomb_is_refused_and_harms_nobody(victim: Victim) -> None:
     bomb = b"\x94\x01\x05\x00\xdc\x01\xf4" + (b"\xdc\x07\x6c" + b"\x90" * 1_900) * 500
     for _ in range(10):
         stranger = Stranger(victim.port)
         stranger.socket.sendall((len(bomb) + 1).to_bytes(4, "big") + b"\x11" + bomb)
-        with pytest.raises((ConnectionError, ProtocolError)):
-            stranger.answer(5)
+        assert stranger.answer(5).code == "INVALID_REQUEST"
         stranger.close()
     victim.check()

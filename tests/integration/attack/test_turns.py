@@ -18,8 +18,8 @@ from taskq.limits import HEADER_SIZE_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB, MIB
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
-from taskq.protocol.codec import decode_request
-from taskq.protocol.unpack import PLAIN_SIZE_MAX, REQUEST_VALUE_COUNT_MAX
+from taskq.protocol.codec import Rejected, decode_request
+from taskq.protocol.unpack import PLAIN_SIZE_MAX, REQUEST_VALUE_COUNT_MAX, unpack
 from tests.integration.server.sockets import listening
 from tests.unit.server.rig import Rig, claim, submit, task_id
 
@@ -153,7 +153,8 @@ def test_a_bomb_is_given_up_early() -> None:
     bomb = b"\x94\x01\x05\x00\xdc\x01\xf4" + (b"\xdc\x07\x6c" + b"\x90" * 1_900) * 500
     assert len(bomb) > PLAIN_SIZE_MAX
     with pytest.raises(ProtocolError, match=f"more than {REQUEST_VALUE_COUNT_MAX} values"):
-        decode_request(0x11, bomb)
+        unpack(bomb, value_count=REQUEST_VALUE_COUNT_MAX)
+    assert isinstance(decode_request(0x11, bomb), Rejected)
 
 
 def test_the_largest_legal_batch_is_no_bomb() -> None:

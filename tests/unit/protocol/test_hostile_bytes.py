@@ -121,13 +121,17 @@ NOT_VALUES = {
 
 
 @pytest.mark.parametrize("payload", NOT_VALUES.values(), ids=NOT_VALUES.keys())
-@pytest.mark.parametrize("place", ["whole", "fields"])
-def test_what_is_no_value_of_the_protocol(payload: bytes, place: str) -> None:
-    if place == "fields":
-        payload = b"\x94\x01\x07\x00" + payload
-    for decode in (decode_request, decode_answer):
+def test_an_undecodable_answer_is_a_protocol_error(payload: bytes) -> None:
+    for answer in (payload, b"\x94\x01\x07\x00" + payload):
         with pytest.raises(ProtocolError):
-            decode(0x02, payload)
+            decode_answer(0x02, answer)
+
+
+@pytest.mark.parametrize("fields", NOT_VALUES.values(), ids=NOT_VALUES.keys())
+def test_a_request_with_undecodable_fields_is_refused_by_its_id(fields: bytes) -> None:
+    rejected = decode_request(0x02, b"\x94\x01\x07\x00" + fields)
+    assert isinstance(rejected, Rejected)
+    assert rejected.request_id == 7
 
 
 @pytest.mark.parametrize("depth", [100, 500, 900, 1000, 1020])
@@ -244,11 +248,10 @@ def test_the_largest_listing_is_within_what_is_unpacked() -> None:
     assert len(answer.value.tasks[-1].attempts) == 100  # type: ignore[union-attr]
 
 
-def test_a_batch_just_too_long_is_refused_by_name() -> None:
+@pytest.mark.parametrize("count", [BATCH_COUNT_MAX + 1, LARGE_ARRAY_COUNT_MAX + 1])
+def test_a_batch_that_is_too_long_is_refused_by_name(count: int) -> None:
     task = [b"i" * 16, "queue", "name", b"x" * 1000]
-    many = decode_request(0x11, PACK([1, 1, 0, [[task] * (BATCH_COUNT_MAX + 1)]]))
+    many = decode_request(0x11, PACK([1, 1, 0, [[task] * count]]))
     assert isinstance(many, Rejected)
     assert many.refusal.message.startswith("SubmitTasks: tasks: must be an array of 1 to 1000")
-    assert many.refusal.message.endswith("got list of 1001")
-    with pytest.raises(ProtocolError, match="max_array_len"):
-        decode_request(0x11, PACK([1, 1, 0, [[task] * (LARGE_ARRAY_COUNT_MAX + 1)]]))
+    assert many.refusal.message.endswith(f"got list of {count}")
