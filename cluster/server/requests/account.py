@@ -32,7 +32,8 @@ class Total:
 
     def __init__(self, connection_size_max: int) -> None:
         self.connection_size_max = connection_size_max
-        self.overdrawn: set[Account] = set()  # the accounts that are above `connection_size_max`
+        # The accounts whose requests take more than `connection_size_max`, and by how much.
+        self.overdrawn: dict[Account, int] = {}
         self.size = 0  # bytes in memory now, excluding reservations
         self.reserved = 0  # bytes reserved for future answers that hand tasks to workers
         self.large_size = 0  # bytes of the large requests in progress
@@ -41,13 +42,12 @@ class Total:
     def limited_size(self) -> int:
         """Returns the part of `size` that counts against the node's limit.
 
-        One connection may exceed its own limit by a frame, which is not counted. Otherwise a
-        request above the node's limit would stop the node from reading the rest of that request.
+        The requests of one connection may exceed its limit by a frame, which is not counted.
+        Otherwise a request above the node's limit would stop the node from reading the rest of it.
         """
         if not self.overdrawn:
             return self.size
-        excess = max([account.counted for account in self.overdrawn]) - self.connection_size_max
-        return self.size - min(excess, FRAME_SIZE_MAX)
+        return self.size - min(max(self.overdrawn.values()), FRAME_SIZE_MAX)
 
 
 class Account:
@@ -134,10 +134,11 @@ class Account:
         size = self.held - self.reserved + self.incomplete + self.backlog.size
         total = self._total
         total.size += size - self.counted
-        if size > total.connection_size_max:
-            total.overdrawn.add(self)
+        excess = size - self.unread - total.connection_size_max
+        if excess > 0:
+            total.overdrawn[self] = excess
         elif total.overdrawn:
-            total.overdrawn.discard(self)
+            total.overdrawn.pop(self, None)
         self.counted = size
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +11,8 @@ from taskq import commands as c
 from taskq.client.network import leader_search, liveness
 from tests.integration.client.scripted_node import ScriptedNode, Silent
 from tests.integration.client.test_leader import group
+from tests.integration.tls.files import Files
+from tests.integration.tls.test_client_port import bare
 from tests.waiting import until_async
 
 TASK_ID = bytes(16)
@@ -75,6 +78,17 @@ async def test_a_client_with_one_address_replaces_a_forgotten_connection(command
         await client.send(SUBMIT)
         forget_connections(node)
         await client.send(command)
+
+
+async def test_a_forgotten_connection_with_tls_is_replaced(tmp_path: Path):
+    files = Files(tmp_path)
+    node = ScriptedNode(**PATIENT)
+    node.tls = bare(*files.node("node1"))
+    async with node, AsyncClient(f"taskqs://{node.address}", ca_file=files.ca) as client:
+        await client.ping()
+        forget_connections(node)
+        await client.send(SUBMIT, 600)
+    assert node.count(c.SubmitTask) == 1
 
 
 async def test_an_upload_on_a_forgotten_connection_is_started_again(nodes: Nodes, monkeypatch):
