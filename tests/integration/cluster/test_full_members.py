@@ -55,7 +55,7 @@ def heal(cluster: LiveCluster, *names: str) -> None:
 
 
 def leader(client: Client) -> str:
-    return client.call(GetCluster()).leader
+    return str(client.call(GetCluster()).leader)
 
 
 def followers(client: Client) -> list[str]:
