@@ -86,6 +86,7 @@ class GivenOptions:
         self.has_keys = self._has_unique_option or has_lane_option or "until_end" in values
         self.at_most_once = bool(values.get("at_most_once"))
         self.asks_for_retries = bool(values.get("max_retries"))
+        self.dies_of_timeout = bool(values.get("run_timeout")) and values.get("max_retries") == 0
         self.is_delayed = any(map(values.get, DELAYS))
         self.queue: str = values["queue"]
         self.headers: Mapping[str, str] = values.get("headers") or {}

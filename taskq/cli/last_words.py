@@ -3,6 +3,8 @@
 import os
 import sys
 
+# Whether the process was started to run the command, and not by a program that may continue.
+owns_process = False
 # A command sets this flag if it gives up on threads that still run the user's code.
 has_stuck_threads = False
 
@@ -10,9 +12,9 @@ has_stuck_threads = False
 def exit_if_stuck(code: int) -> None:
     """Ends the process at once if it has stuck threads, for which a normal exit might wait forever.
 
-    Call this only if the process was started to run the command.
+    It does nothing without `owns_process`.
     """
-    if has_stuck_threads:
+    if owns_process and has_stuck_threads:
         drop_unwritten()
         os._exit(code)
 

@@ -272,6 +272,7 @@ def main() -> None:
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # The parent process closed this stream.
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - stays open
+    last_words.owns_process = True
     code = run(sys.argv[1:])
     last_words.drop_unwritten()
     last_words.exit_if_stuck(code)

@@ -82,6 +82,11 @@ class Suspects:
         # A generator of its own leaves the sequence of an app that seeds `random` unchanged.
         self._random = random.Random()
 
+    @property
+    def has_admitted(self) -> bool:
+        """Whether a suspect is running, or is about to start."""
+        return bool(self._admitted)
+
     def admit(self, task: ClaimedTask, now: float) -> bool:
         """Returns whether a claimed suspect may start. If so, call `left` when it has ended."""
         if not self._is_next(task, now) and now < self._hold_of(task, now).ends_at:

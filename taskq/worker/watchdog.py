@@ -7,6 +7,8 @@
 `executors/in_process/hangs.py` defines a hang. A stuck worker claims no tasks, and fails its health
 probes. A worker that makes progress in spite of a hang is merely slow, and only logs a warning. A
 process pool needs no watchdog, because it kills a process whose run does not stop.
+
+A call that holds the interpreter lock stops this watchdog too. `freezes/` deals with that.
 """
 
 import logging
@@ -42,6 +44,8 @@ class Watchdog:
         self._clean_up_secs = max(cancel_grace_secs, CLEAN_UP_SECS_MIN)
         self._recovery_secs = max(2 * cancel_grace_secs, RECOVERY_SECS_MIN)
         self._shutdown_secs = shutdown_secs
+        # How long a hang lasts until a worker that can run nothing else gives up.
+        self.grace_secs = self._clean_up_secs + self._recovery_secs
         # Whether the worker has abandoned runs that hang. Their threads may never end.
         self.has_given_up = False
         # The identity of the current hang, or None.

@@ -22,10 +22,11 @@ import logging
 import os
 import socket
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -40,7 +41,7 @@ from taskq.commands import TaskResult
 from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
-from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.messages.output import WriteOutput, WriteValues
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.primitives.tracebacks import hides_variables
@@ -59,6 +60,8 @@ from taskq.worker.executors.pool.process_pool import ProcessPool, Renewal
 from taskq.worker.executors.pool.usage import Usage
 from taskq.worker.executors.runtime import signals
 from taskq.worker.failure_hooks import FailureHooks
+from taskq.worker.freezes.cautious_link import CautiousLink
+from taskq.worker.freezes.pulse import Pulse
 from taskq.worker.health import HealthPort
 from taskq.worker.intake import Intake
 from taskq.worker.life_cycle import LifeCycle
@@ -192,14 +195,25 @@ class Worker:
         pace = Pace(concurrency, prefetch)
         weights = queues if isinstance(queues, Mapping) else {}
         self._has_pool = _needs_pool(work, executor, renewal)
-        suspects = None if self._has_pool else Suspects(self._awaits)
+        self._suspects = Suspects(self._awaits)
+        suspects = None if self._has_pool else self._suspects
         self._intake = Intake(work.load, self.queues, weights, concurrency, pace, suspects)
         self.watchdog = Watchdog(self._life_cycle, cancel_grace, graceful_shutdown_timeout)
+        silence_secs = DEAD_WORKER_INTERVALS * self._timing.heartbeat_secs
+        self.pulse = Pulse(silence_secs, self.watchdog.grace_secs, self._runs_that_may_freeze)
+        # Only `run` in the main thread may take signals from its program, as the pulse must.
+        self._has_pulse = False
         self._failure_hooks = FailureHooks(work.load)
         # The requests that send the app's schedules and function descriptions to the cluster.
         self._schedules = work.load.schedules() if link is None else None
         self._catalogue = work.load.catalogue(self._schedules)
         # The executor is created last, so that forked processes inherit the fully loaded app.
+        self._create_executor(work, pace, renewal, cancel_grace, preload=preload)
+
+    def _create_executor(
+        self, work: Work, pace: Pace, renewal: Renewal, cancel_grace: float, *, preload: bool
+    ) -> None:
+        concurrency = self._concurrency
         self._executor: Executor
         self._in_process: InProcess | None = None
         if self._has_pool:
@@ -249,6 +263,7 @@ class Worker:
 
     async def _run_with_signals(self) -> None:
         with signals.handled(self.stop, self._life_cycle.retire, has_pool=self._has_pool):
+            self._has_pulse = threading.current_thread() is threading.main_thread()
             self._log_thread = OffLoop()
             try:
                 await self.serve()
@@ -291,11 +306,14 @@ class Worker:
         ping = asyncio.create_task(self._uplink.warn_if_unreachable())
         try:
             if await self._start_executor():
-                try:
-                    await self._work()
-                finally:
-                    await self._executor.close()
-                    await self._failure_hooks.close()
+                with ExitStack() as observed:
+                    try:
+                        if self._has_pulse:
+                            observed.enter_context(self.pulse.beating())
+                        await self._work()
+                    finally:
+                        await self._executor.close()
+                        await self._failure_hooks.close()
         finally:
             ping.cancel()
             self.output.close()
@@ -320,7 +338,8 @@ class Worker:
         if self._custom_link is not None:
             return Uplink(self._custom_link)
         client = AsyncClient(self.url, name=self.name)
-        link = SessionLink(
+        link_class = SessionLink if self._has_pool else CautiousLink
+        link = link_class(
             WarningClient(client),
             self.name,
             self._concurrency,
@@ -336,6 +355,10 @@ class Worker:
         keeper = self._create_keeper()
         lingering = LingeringRuns(uplink.link, keeper.held, self._concurrency, self.queues)
         self._keeper = keeper
+        if isinstance(uplink.link, CautiousLink):
+            uplink.link.open(
+                keeper, self._suspects, expects_fragile=self.workload.has_fragile_tasks
+            )
         self._requests = RunRequests(uplink, keeper.held, self.output, lingering, ending)
         self._intake.open(uplink, keeper, self._executor, self.output, lingering)
         self._life_cycle.keeper = keeper
@@ -358,7 +381,7 @@ class Worker:
         timing = self._timing
         callbacks = Holder(
             room=lambda: 0 if self._life_cycle.why_stuck else intake.capacity(),
-            take=intake.take,
+            take=self._take,
             stop=self._stop_run,
             answered=self._report_answered,
             failed=self._life_cycle.fail,
@@ -409,7 +432,19 @@ class Worker:
             slot_count = min(slot_count, self._in_process.held)
         return self._in_process.find_hang(slot_count)
 
+    def _runs_that_may_freeze(self) -> list[Holding]:
+        """Returns the runs that may hold the interpreter lock until their time limits."""
+        keeper = self._life_cycle.keeper
+        if keeper is None or self._has_pool or self.is_stopping():
+            return []
+        return list(keeper.held.values())
+
     # --- called by the keeper ---------------------------------------------------------------------
+
+    def _take(self, tasks: list[ClaimedTask]) -> None:
+        if not self._has_pool:
+            self.pulse.claimed(tasks)
+        self._intake.take(tasks)
 
     def _report_answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
         """Logs the cluster's answer to a report. Returns a fallback report to send, if any."""

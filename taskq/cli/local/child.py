@@ -49,6 +49,7 @@ def worker(parent_pid: int, arguments: Sequence[str], _scratch: str) -> None:
     # "rehearsal", this call gives the app free ports instead of busy ones. Otherwise it is a no-op.
     supervision.begin_rehearsal()
     if arguments[0] == "worker":
+        last_words.owns_process = True
         code = run(arguments)
         last_words.exit_if_stuck(code)
         sys.exit(code)

@@ -16,6 +16,7 @@ from taskq.cli import exits
 from taskq.cli.local.worker_process import POLL_SECS, WorkerProcess
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
+from taskq.worker.freezes.observer import EXIT_SIGNAL
 
 # How long running tasks may continue after a change. Unfinished tasks then return to their queue.
 # The time is short, because a developer is waiting for the new code.
@@ -54,7 +55,7 @@ class Reloader:
             self._worker = WorkerProcess(self._arguments, self._url)
 
     def poll(self) -> None:
-        """Restarts the worker if a file has changed or the worker could not reach the broker.
+        """Restarts the worker if a file has changed or it was frozen or could not reach the broker.
 
         If the worker exits for any other reason, it is restarted at the next change.
         """
@@ -68,11 +69,11 @@ class Reloader:
         if code is None:
             return
         self._worker = None
-        is_outage = code == exits.UNREACHABLE
-        when = "now" if is_outage else "when a file changes"
+        restarts_now = code in (exits.UNREACHABLE, EXIT_SIGNAL)
+        when = "now" if restarts_now else "when a file changes"
         text = f"The worker exited with status {code}. It will restart {when}."
         self._events.log("worker", text)
-        if is_outage:
+        if restarts_now:
             self.start()
 
     def _replace(self, changed: list[Path]) -> None:

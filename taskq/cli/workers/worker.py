@@ -278,6 +278,8 @@ def worker_command(
     has_log_level = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
     start_log(as_json, log_level.upper() if has_log_level else None)
     _warn_of_two_clusters(url, worker.workload.url)
+    worker.pulse.may_end_process = last_words.owns_process
+    worker.pulse.logs_json = as_json
     try:
         with running(relays, outbox_metrics):
             worker.run()

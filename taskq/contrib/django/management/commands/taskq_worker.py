@@ -83,9 +83,10 @@ class Command(BaseCommand):
         if reload:
             code = run_reloading(target, arguments, as_json=options["as_json"], folders=_folders())
         else:
+            # This is false after `call_command`, whose caller may continue.
+            last_words.owns_process = self._called_from_command_line
             code = run(["worker", *arguments])
-            if self._called_from_command_line:  # not by `call_command`, whose caller may continue
-                last_words.exit_if_stuck(code)
+            last_words.exit_if_stuck(code)
         if code:
             sys.exit(code)
 
