@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from inspect import isawaitable
+from typing import Any
 
 import structlog
 
@@ -12,7 +13,7 @@ from cluster.storage.errors import FolderGone, StorageFailed
 log = structlog.get_logger("cluster.replication.keeper")
 
 # The first and the longest pause before the disk is tried again.
-REOPEN_SECS = (0.2, 2.0)
+REOPEN_SECS = (0.2, 1.0)
 # After a disk has worked for this long, the pauses are short again.
 RECOVERED_SECS = 30.0
 # How often the log repeats that the disk still fails in the same way.
@@ -44,10 +45,8 @@ class DiskRetries:
         """Records that the disk works again."""
         self._reopened_at = asyncio.get_running_loop().time()
 
-    async def until_done[Result](
-        self, step: Callable[[], Result], *, is_start: bool = False
-    ) -> Result:
-        """Retries a step that uses the disk until it succeeds, and returns what `step` returned.
+    async def until_done(self, step: Callable[[], object], *, is_start: bool = False) -> Any:
+        """Retries a step that uses the disk until it succeeds, and returns its result.
 
         With `is_start`, errors that need an operator are raised, such as a missing permission.
         """
@@ -57,7 +56,7 @@ class DiskRetries:
             try:
                 result = step()
                 if isawaitable(result):
-                    await result
+                    result = await result
                 self.folder_gone = False
                 return result
             except StorageFailed as error:

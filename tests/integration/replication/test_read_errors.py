@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from cluster import node
+from cluster.config import load_config
 from cluster.replication import upkeep
 from cluster.replication.folder import rereader, retries
 from cluster.replication.replica import Replica
@@ -251,6 +253,19 @@ async def test_a_start_waits_until_a_file_can_be_read(
             starting.cancel()
             await replica.stop()
     assert set_aside(tmp_path) == []
+
+
+async def test_a_start_waits_until_the_identity_can_be_read(tmp_path: Path, device: Device) -> None:
+    config = load_config(None, {}, {"persistence.data_dir": str(tmp_path)})
+    with DataDirectory.open(tmp_path, config.raft.node_id) as directory:
+        identity = directory.identity
+    device.is_failing = lambda path: path.name == "node.json"
+    opening = asyncio.create_task(node._wait_for_folder(config, None))
+    await device.fails_again(3)
+
+    device.heal()
+    with await opening as directory:
+        assert directory.identity == identity
 
 
 async def test_a_start_does_not_wait_for_a_permission(tmp_path: Path, device: Device) -> None:
