@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -260,12 +261,12 @@ async def test_a_start_waits_until_the_identity_can_be_read(tmp_path: Path, devi
     with DataDirectory.open(tmp_path, config.raft.node_id) as directory:
         identity = directory.identity
     device.is_failing = lambda path: path.name == "node.json"
-    opening = asyncio.create_task(node._wait_for_folder(config, None))
-    await device.fails_again(3)
+    with ExitStack() as stack:
+        opening = asyncio.create_task(node._wait_for_folder(config, None, stack))
+        await device.fails_again(3)
 
-    device.heal()
-    with await opening as directory:
-        assert directory.identity == identity
+        device.heal()
+        assert (await opening).identity == identity
 
 
 async def test_a_start_does_not_wait_for_a_permission(tmp_path: Path, device: Device) -> None:
