@@ -27,6 +27,8 @@ FAMILIES = {
     "slow, lossy or flapping links": ("delay", "loss", "flapping"),
     "a task of 3 MiB on a link of 20 Mbit/s": ("large value",),
     "disk full, or failing to read, write or sync": ("full disk", "failing"),
+    "disk below the reserve": ("disk below",),
+    "read errors that pass": ("passing read errors",),
     "disk slow or stalled": ("slow disk", "stalled disk"),
     "files damaged: flipped bits, truncated or unreadable": (
         "flipped bits",
@@ -35,6 +37,7 @@ FAMILIES = {
         "unreadable",
     ),
     "data folder wiped, deleted or moved": ("wipe", "deleted folder", "moved folder"),
+    "old disk that returns": ("old disk",),
     "second copy of a running node": ("copy",),
     "wrong clocks": ("clock", "wall clock", "all wall clocks", "monotonic clock"),
     "members removed, added, replaced": ("remove and add", "replace"),
@@ -54,6 +57,8 @@ REACHED = {
     "volume begun": "volumes",
     "strikes with volumes": "faults on nodes with volumes",
     "restarts with volumes": "restarts with volumes",
+    "failed reads of volumes": "failed reads of volumes",
+    "failed reads of LevelDB's files": "failed reads of LevelDB's files",
     "at most once": "tasks with `at_most_once`",
     "at most once, interrupted": "of them interrupted",
     "total timeouts": "total timeouts",
@@ -82,6 +87,8 @@ GOALS = {
     "follower-crash": Goal(0.05),
     "leader-pause": Goal(2.0),
     "transfer": Goal(0.1),
+    "leader-below-its-disk-reserve": Goal(3.0),
+    "silent-path-to-the-leader": Goal(3.0),
     "leader-crash-with-a-follower-behind": BEHIND_GOAL,
     "leader-stop-with-a-follower-behind": BEHIND_GOAL,
 }
@@ -347,7 +354,12 @@ def _share_of_peak(rate: Row) -> str:
 
 def _upgrade(row: Row) -> tuple[str, str]:
     told = f"from {row['from']} and back under load, {row['rolls']} restarts"
-    return told, f"worst gap {row['gap_secs'][1]:.2f} s{_reached([row], '; ')}"
+    outcome = f"worst gap {row['gap_secs'][1]:.2f} s"
+    raised = row.get("raised")
+    if raised and raised["to"] > raised["from"]:
+        told += f"; then the feature level is raised from {raised['from']} to {raised['to']}"
+        outcome += f", and {raised['gap_secs']:.2f} s during the raise"
+    return told, outcome + _reached([row], "; ")
 
 
 def _kill(row: Row) -> tuple[str, str]:

@@ -75,7 +75,7 @@ class Round:
     after `secs`. `equipped`: with disks that can fail. `links`: by what they are harmed. `struck`:
     what was begun of the plan; `strikes`: what was carried out; `missed`: what met
     nobody; `workflows`: how many ran, and how they ended; `features`: what occurred in
-    `feature_load.py`, `order_load.py` and `backlog_load.py`."""
+    `feature_load.py`, `order_load.py`, `backlog_load.py` and the faults."""
 
     seed: int
     plan: Iterator[Aim]
@@ -166,7 +166,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
             with _noted(round_, rule):
                 async with asyncio.timeout(STOP_SECS):
                     round_.verdict.violations += await ending_load.finish()
-        round_.features.update(orders.seen + backlog.seen)
+        round_.features.update(orders.seen + backlog.seen + scene.seen)
         round_.acks, round_.late = probe.acks, probe.late
         await _check_nodes(round_, cluster, [workflows, features, orders, backlog])
     round_.wall_secs = time.monotonic() - round_.started

@@ -12,6 +12,7 @@ from chaos.live.asking import ask
 from chaos.live.ground import Ground
 from chaos.live.node import LiveNode, NodeDied
 from chaos.ports import free_ports
+from cluster.storage.folder.files import SET_ASIDE
 from taskq.commands import GetCluster, GetStats
 from taskq.errors import TaskqError
 from taskq.levels import LEVEL_FLOOR
@@ -21,6 +22,7 @@ SECRET = "of this experiment only"
 # How often to ask who leads.
 LOOK_SECS = 0.02
 WHOLE_SECS = 60.0
+ANSWER_SECS = 10.0
 # Under load a follower is always some entries behind; an entry holds up to 1,000 tasks.
 LAG_COUNT_MAX = 20
 _VOTING = (MemberRole.LEADER.value, MemberRole.FOLLOWER.value)
@@ -134,6 +136,10 @@ class LiveCluster:
         if disk is not None:
             disk.forget()
 
+    def set_aside(self, name: str) -> set[str]:
+        """The names of all that this node has set aside in its folder."""
+        return {path.name for path in (self.nodes[name].folder / SET_ASIDE).glob("*")}
+
     # --- what they say ----------------------------------------------------------------------------
 
     async def ask(self, name: str, *commands: Any, timeout_secs: float = 2.0) -> list[Any]:
@@ -170,6 +176,13 @@ class LiveCluster:
             if time.monotonic() > deadline:
                 raise NotWhole(f"nobody leads: {found}")
             await asyncio.sleep(LOOK_SECS)
+
+    async def leader_status(self) -> ClusterStatus:
+        """Waits for a leader, and returns what it knows. Raises NotWhole, NodeDied."""
+        status = await self.status(await self.leader(), timeout_secs=ANSWER_SECS)
+        if status is None:
+            raise NotWhole("the leader does not answer")
+        return status
 
     async def _is_raising_to_floor(self, leader: ClusterStatus) -> bool:
         """Returns whether a leader still refuses requests. An old release serves at any level."""

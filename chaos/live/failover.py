@@ -34,7 +34,7 @@ from chaos.live.alike import differences
 from chaos.live.cluster import LiveCluster
 from chaos.live.failover_record import summary
 from chaos.live.faults import FAULTS, PLANNED
-from chaos.live.ground import LINKS
+from chaos.live.ground import LINKS, SHIM
 from chaos.live.grounds import ground_of
 from chaos.live.load import Load
 from chaos.live.nemesis import Scene
@@ -100,9 +100,11 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
     recorder = Recorder(run.history)
     hasty = 0.0 if run.planned else HASTY
     settings = {**SETTINGS, **({"broker.advertise": NOWHERE} if run.scattered else {})}
-    cuts_links = any(LINKS in FAULTS[fault][0].needs for fault in run.plan)
-    ground = ground_of("namespaces" if cuts_links else "processes", run.seed)
+    needs = {need for fault in run.plan for need in FAULTS[fault][0].needs}
+    ground = ground_of("namespaces" if LINKS in needs else "processes", run.seed)
     with LiveCluster(run.home, settings={**settings, **run.settings}, ground=ground) as cluster:
+        if SHIM in needs:
+            cluster.equip(run.seed)
         cluster.start()
         await cluster.whole()
         load = Load(cluster.urls, recorder, run.seed, run.pace_secs, hasty)

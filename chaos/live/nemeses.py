@@ -16,7 +16,10 @@ from chaos.live.log_faults import LOG_FAULTS
 from chaos.live.member_faults import MEMBER_FAULTS
 from chaos.live.nemesis import ALL, FOLLOWER, LEADER, MAJORITY, MINORITY, Nemesis
 from chaos.live.network_faults import DELAY_AND_LOSS, FLAPPING, NETWORK_FAULTS, PARTITION
+from chaos.live.old_disk_faults import OLD_DISK_FAULTS
 from chaos.live.process_faults import KILL, PAUSE, PROCESS_FAULTS, STOP, WIPE
+from chaos.live.read_faults import READ_FAULTS
+from chaos.live.reserve_faults import RESERVE_FAULTS
 from chaos.live.rot_faults import BIT_FLIPS, ROT_FAULTS
 from chaos.live.volume_faults import VOLUME_FAULTS
 
@@ -48,6 +51,9 @@ ALL_NEMESES: Mapping[str, Nemesis] = {
         *MEMBER_FAULTS,
         *(*PROCESS_FAULTS, *DISK_FAULTS, *ROT_FAULTS, *CLOCK_FAULTS, *NETWORK_FAULTS),
         *(*FOLDER_FAULTS, *COPY_FAULTS, *LOG_FAULTS, *VOLUME_FAULTS),
+        *OLD_DISK_FAULTS,
+        *READ_FAULTS,
+        *RESERVE_FAULTS,
         *COMBINATIONS,
     )
 }

@@ -5,6 +5,7 @@ names)`. The fault lasts until the block ends. Nesting two blocks combines two f
 """
 
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -24,11 +25,13 @@ class Scene:
     """What a nemesis has to do with: the cluster (with its ground) and chance from the seed.
 
     `submit_large()` submits a task with a large payload, if the load has such tasks.
+    `seen` counts what the faults have reached.
     """
 
     cluster: LiveCluster
     chance: random.Random
     submit_large: Callable[[], Awaitable[None]] | None = None
+    seen: Counter[str] = field(default_factory=Counter)
 
     async def whole(self) -> None:
         """Waits until the cluster has recovered. Raises NotWhole, NodeDied."""
@@ -80,7 +83,7 @@ class Nemesis:
     what one strike may add to, or take from, cluster time at once. `ready`: brings the cluster to
     where the harm can be done (nodes that were started with a library in front of libc), before
     anything is measured and members are chosen; restarts nodes as an upgrade does, and leaves a
-    whole cluster.
+    whole cluster. `must_serve`: if it harms a minority, submits must succeed while it lasts.
     """
 
     name: str
@@ -94,3 +97,4 @@ class Nemesis:
     clock_jump_secs: float = 0.0
     spreads: bool = False
     ready: Ready = always_ready
+    must_serve: bool = False

@@ -1,6 +1,6 @@
 """Network faults between members: partitions, latency, packet loss and low bandwidth.
 
-Clients can still reach every member, except in the fault that isolates a member completely.
+Clients can still reach every member, except in the two faults that name them.
 """
 
 import asyncio
@@ -94,17 +94,12 @@ async def large_value_on_slow_link(scene: Scene, names: tuple[str, ...]) -> Asyn
     """A large task is submitted while the members send slowly. That must cause no election."""
     if scene.submit_large is None:
         raise Missed("this load has no large tasks")
-    term = await _term(scene)
+    before = await scene.cluster.leader_status()
     async with harmed(partial(scene.cluster.ground.links.narrow, names, SLOW_BITS_PER_SEC)):
         await scene.submit_large()
         yield
-    assert await _term(scene) == term, "a large value on a slow link caused an election"
-
-
-async def _term(scene: Scene) -> int:
-    status = await scene.cluster.status(await scene.cluster.leader())
-    assert status is not None, "the leader does not answer"
-    return status.term
+    after = await scene.cluster.leader_status()
+    assert after.term == before.term, "a large value on a slow link caused an election"
 
 
 # --- which ways -----------------------------------------------------------------------------------
@@ -130,9 +125,12 @@ def _each_alone(_: Scene, names: tuple[str, ...]) -> Iterable[Way]:
     return permutations(names, 2)
 
 
+def _from_clients(_: Scene, names: tuple[str, ...]) -> Iterable[Way]:
+    return [way for name in names for way in ((name, CLIENTS), (CLIENTS, name))]
+
+
 def _from_clients_too(scene: Scene, names: tuple[str, ...]) -> Iterable[Way]:
-    clients = [way for name in names for way in ((name, CLIENTS), (CLIENTS, name))]
-    return [*_between(scene, names), *clients]
+    return [*_between(scene, names), *_from_clients(scene, names)]
 
 
 def outside_ring(scene: Scene, names: tuple[str, ...]) -> Iterable[Way]:
@@ -172,6 +170,7 @@ def _worse(name: str, harm: Harm) -> Nemesis:
 PARTITION = _cut("partition", _between, *ONE, MINORITY, MAJORITY)
 SHATTER = _cut("every node alone", _each_alone, ALL)
 ISOLATION = _cut("cut off from clients, too", _from_clients_too, *ONE)
+SILENT_PATH = _cut("cut off from clients only", _from_clients, LEADER)
 RING = _cut("ring", outside_ring, *ONE)
 # Their packets arrive, those of the others do not; and the other way round.
 DEAF = _cut("deaf", _into, *ONE)
@@ -186,6 +185,6 @@ DELAY_AND_LOSS = _worse(
 LARGE_VALUE = _worse("large value on a slow link", large_value_on_slow_link)
 
 NETWORK_FAULTS = (
-    *(PARTITION, SHATTER, ISOLATION, RING, DEAF, MUTE, FLAPPING),
+    *(PARTITION, SHATTER, ISOLATION, SILENT_PATH, RING, DEAF, MUTE, FLAPPING),
     *(DELAY, LOSS, HEAVY_LOSS, DELAY_AND_LOSS, LARGE_VALUE),
 )

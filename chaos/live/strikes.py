@@ -23,7 +23,7 @@ CALM_SECS = 1.5
 # After service is back, for so long: whether it stays.
 SETTLE_SECS = 1.0
 # While the others are a majority, service has to come back without those that are harmed: they stay
-# so until it has, or for so long. (A leader whose disk is full leads, and refuses.)
+# so until it has, or for so long.
 WITHOUT_SECS = 10.0
 SERVED_SECS = 60.0
 
@@ -142,6 +142,8 @@ class Striker:
             async with nemesis.harm(self._scene, strike.nodes):
                 await self._lasts(strike, secs, minority=minority)
                 strike.mending = time.monotonic()
+                if nemesis.must_serve and minority:
+                    assert strike.without, f"no submit was accepted during {strike.aim}"
         except Missed as missed:
             strike.missed = str(missed)
             if isinf(strike.mending):

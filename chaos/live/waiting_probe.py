@@ -10,13 +10,15 @@ import time
 
 from chaos.history import Final
 from chaos.live.readout import leave_out
-from taskq import AsyncClient
+from taskq import AsyncClient, OutcomeUnknown, QueueFull
+from taskq.client.identifier import new_task_id
 
 CLAIMS_QUEUE = "probe-claims"
 RESULTS_QUEUE = "probe-results"
 TIMEOUT_SECS = 60.0
 # Each task is delayed by this time, so that a fault almost always finds both calls waiting.
 DELAY_SECS = 0.1
+RETRY_SECS = 0.01
 
 
 class WaitingProbe:
@@ -52,11 +54,22 @@ class WaitingProbe:
         leave_out(final, CLAIMS_QUEUE, self._tokens)
         leave_out(final, RESULTS_QUEUE, [])
 
+    async def _submit(self, queue: str) -> bytes:
+        """Submits a delayed task, and returns its id. Tries again while the disk is full."""
+        task_id = new_task_id()
+        while True:
+            try:
+                await self._feeder.submit(queue, delay=DELAY_SECS, task_id=task_id)
+            except QueueFull, OutcomeUnknown:
+                await asyncio.sleep(RETRY_SECS)
+            else:
+                return task_id
+
     async def _wait_for_tasks(self) -> None:
         claiming = self._claimer.worker()
         completing = self._feeder.worker()
         while not self._stopping:
-            await self._feeder.submit(CLAIMS_QUEUE, delay=DELAY_SECS)
+            await self._submit(CLAIMS_QUEUE)
             (task,) = await claiming.claim([CLAIMS_QUEUE], wait=TIMEOUT_SECS)
             self.claimed.append(time.monotonic())
             self._tokens.append(task.token)
@@ -65,8 +78,8 @@ class WaitingProbe:
     async def _wait_for_results(self) -> None:
         working = self._feeder.worker()
         while not self._stopping:
-            handle = await self._feeder.submit(RESULTS_QUEUE, delay=DELAY_SECS)
-            result = asyncio.create_task(self._reader.task(handle.id).result(timeout=TIMEOUT_SECS))
+            task_id = await self._submit(RESULTS_QUEUE)
+            result = asyncio.create_task(self._reader.task(task_id).result(timeout=TIMEOUT_SECS))
             (task,) = await working.claim([RESULTS_QUEUE], wait=TIMEOUT_SECS)
             self._tokens.append(task.token)
             await working.complete(task, b"")

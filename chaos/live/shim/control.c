@@ -54,9 +54,11 @@ static uint64_t chance(void) {
 static void count(volatile int64_t *counter) { __sync_fetch_and_add(counter, 1); }
 
 int fails(volatile int64_t *of_a_million, enum part part) {
-    if (!*of_a_million || (control->aim && control->aim != part)) return 0;
+    if (!*of_a_million || (control->aim && !(control->aim & part))) return 0;
     if ((int64_t)(chance() % 1000000) >= *of_a_million) return 0;
     count(&control->failed);
+    if (part & VOLUMES) count(&control->failed_in_volumes);
+    if (part & LEVELDB) count(&control->failed_in_leveldb);
     errno = EIO;
     return 1;
 }

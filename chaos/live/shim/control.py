@@ -16,11 +16,15 @@ from chaos.live.shim.build import library
 _FIELDS = (
     *("seed", "sync_us_least", "sync_us_most", "write_us_least", "write_us_most", "stalled"),
     *("room", "room_told", "aim", "failing_reads", "failing_writes", "failing_syncs"),
-    *("delayed", "refused", "failed"),
+    *("delayed", "refused", "failed", "failed_in_volumes", "failed_in_leveldb"),
 )
 _VALUE = struct.Struct("<q")
-# What fails: everything, or what is below log/ (and the witness), or below state/.
-EVERYTHING, LOG, STATE = 0, 1, 2
+# Which files fail. These are the values of `enum part`.
+EVERYTHING = 0
+LOG = 1  # all below log/, and the witness
+STATE = 2  # all below state/
+VOLUMES = 4
+TABLES = 8  # of both databases; only opening a table fails, because LevelDB maps it into memory
 ALWAYS = 1_000_000  # of a million calls
 _US = 1_000_000
 
@@ -109,3 +113,13 @@ class ShimmedDisk:
         """Calls so far that took longer, had no room, were told that there is none, or ended in
         EIO."""
         return self._get("delayed") + self._get("refused") + self._get("failed")
+
+    @property
+    def failed_in_volumes(self) -> int:
+        """How many calls on volumes have ended in EIO."""
+        return self._get("failed_in_volumes")
+
+    @property
+    def failed_in_leveldb(self) -> int:
+        """How many calls on LevelDB's files have ended in EIO."""
+        return self._get("failed_in_leveldb")

@@ -22,12 +22,14 @@ struct control {
     volatile int64_t stalled;                       /* writes and syncs wait until it is 0 */
     volatile int64_t room;                          /* bytes that can still be added; -1: any */
     volatile int64_t room_told;                     /* whether statvfs tells it */
-    volatile int64_t aim;                           /* what fails: 0 all, else a `part` */
+    volatile int64_t aim;                           /* what fails: 0 all, else files of this `part` */
     volatile int64_t failing_reads, failing_writes, failing_syncs; /* of a million */
     volatile int64_t delayed, refused, failed; /* counted here: calls that met it */
+    volatile int64_t failed_in_volumes, failed_in_leveldb; /* two subsets of `failed` */
 };
 
-enum part { OTHER = 0, LOG = 1, STATE = 2 };
+/* Bits: a file may belong to several parts. A table is also one of LevelDB's files. */
+enum part { OTHER = 0, LOG = 1, STATE = 2, VOLUMES = 4, TABLES = 8, LEVELDB = 16 };
 
 enum record_kind {
     WRITE = 1, TRUNCATE, SYNC, SYNC_DIRECTORY, SYNC_FAILED, /* bytes */

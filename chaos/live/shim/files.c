@@ -5,6 +5,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,10 +47,21 @@ int resolve(int directory, const char *path, char *whole) {
     return 1;
 }
 
+static int matches(const char *pattern, const char *name) { return !fnmatch(pattern, name, 0); }
+
+static enum part kind_of(const char *name) {
+    if (matches("*.volume", name)) return VOLUMES;
+    if (matches("*.ldb", name)) return TABLES | LEVELDB;
+    if (matches("*.log", name) || matches("MANIFEST-*", name) || matches("CURRENT", name))
+        return LEVELDB;
+    return OTHER;
+}
+
 static enum part part_of(const char *whole) {
     const char *rest = whole + strlen(folder);
-    if (!strncmp(rest, "/log", 4) || !strncmp(rest, "/witness", 8)) return LOG;
-    return !strncmp(rest, "/state", 6) ? STATE : OTHER;
+    enum part kind = kind_of(strrchr(whole, '/') + 1);
+    if (!strncmp(rest, "/log", 4) || !strncmp(rest, "/witness", 8)) return LOG | kind;
+    return !strncmp(rest, "/state", 6) ? STATE | kind : OTHER;
 }
 
 static void note_truncation(const char *whole, int64_t length) {

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import signal
 import subprocess
 import sys
@@ -70,6 +71,20 @@ def test_a_cluster_that_acknowledges_before_its_disks_have_it_is_found_out(tmp_p
     asyncio.run(carry_out(round_))
     row = row_of(round_)
     assert row["lost"] > 0, row["first_violations"]
+
+
+@pytest.mark.timeout(300)
+def test_an_old_disk_a_low_disk_and_read_errors_break_no_promise(tmp_path: Path) -> None:
+    plan = [
+        Aim("passing read errors in all files", "all"),
+        Aim("disk below the reserve", "leader"),
+        Aim("old disk returns to an election", "follower"),
+    ]
+    round_ = Round(8, iter(plan), tmp_path, Ground(), secs=math.inf, equipped=True)
+    asyncio.run(carry_out(round_))
+    assert round_.verdict.violations == []
+    assert [strike.aim for strike in round_.strikes] == plan
+    assert round_.features["failed reads of volumes"] > 0
 
 
 def test_nodes_notice_damaged_volumes_and_lose_nothing(tmp_path: Path) -> None:

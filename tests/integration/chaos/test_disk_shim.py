@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live.shim.control import ALWAYS, LOG, STATE, ShimmedDisk
+from chaos.live.shim.control import ALWAYS, EVERYTHING, LOG, STATE, TABLES, VOLUMES, ShimmedDisk
 from tests.integration.chaos.disk_writer import content, run, shimmed
 
 TRIES = """
@@ -90,6 +90,19 @@ for part, broken in (("log/a", "{{0}}"), ("state/a", "{{1}}")):
         disk.fail(**{what: ALWAYS}, aim=aim)
         run(disk, program.format(*broken))
     assert disk.met == 2
+
+
+@pytest.mark.parametrize(
+    ("aim", "in_volumes", "in_leveldb"), [(VOLUMES, 1, 0), (TABLES, 0, 2), (EVERYTHING, 1, 3)]
+)
+def test_failed_reads_are_counted_by_the_kind_of_file(
+    disk: ShimmedDisk, aim: int, in_volumes: int, in_leveldb: int
+) -> None:
+    names = ["state/1.volume", "state/2.ldb", "log/3.ldb", "state/CURRENT", "node.json"]
+    disk.fail(reads=ALWAYS, aim=aim)
+    run(disk, TRIES + f"for name in {names}: tried(lambda: os.read(opened(name), 1))")
+    assert disk.failed_in_volumes == in_volumes
+    assert disk.failed_in_leveldb == in_leveldb
 
 
 def test_files_elsewhere_are_left_alone(disk: ShimmedDisk, tmp_path: Path) -> None:

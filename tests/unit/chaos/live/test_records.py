@@ -1,5 +1,6 @@
 """What is made of runs: which calls failed, and the lines that are kept."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -7,8 +8,10 @@ import pytest
 from chaos.history import OK, REFUSED, UNKNOWN, Call, Final, History, Kill
 from chaos.live.failover import Run
 from chaos.live.failover_record import summary
+from chaos.live.faults import FAULTS
 from chaos.live.strikes import Strike
 from chaos.live.unserved import without_service
+from chaos.page import page
 
 
 def submit(queue: str, outcome: str, code: str = "") -> Call:
@@ -79,6 +82,16 @@ def test_waiting_calls_are_timed_from_the_election(run: Run) -> None:
     row = summary(run)
     assert row["claim_resumed"] == {"p50": 0.75, "p99": 1.0, "max": 1.0}
     assert row["result_resumed"] == {"p50": 1.5, "p99": 2.0, "max": 2.0}
+
+
+@pytest.mark.parametrize("fault", ["leader-below-its-disk-reserve", "silent-path-to-the-leader"])
+def test_the_page_shows_whether_service_resumed_within_three_seconds(run: Run, fault: str) -> None:
+    run.plan = [fault]
+    row = summary(run)
+    assert fault in FAULTS
+    assert "(goal: worst 3,000; met)" in page({"failover": json.dumps(row)})
+    row["gaps"].append(3.1)
+    assert "(goal: worst 3,000; **missed**)" in page({"failover": json.dumps(row)})
 
 
 def test_a_run_without_elections(run: Run) -> None:
