@@ -45,7 +45,7 @@ def row_of(round_: Round) -> dict[str, Any]:
         "strikes_with_volumes": sum(strike.had_volumes for strike in round_.strikes),
         "rows": round_.features["rows"],
         "failed": len(round_.failed),
-        "failed_by_fault": by_fault(round_.failed, round_.strikes),
+        "failed_by_fault": by_fault(round_.failed, [*round_.strikes, *round_.missed]),
         **round_.verdict.columns(),
         "wall_secs": round(round_.wall_secs, 1),
         "judge_secs": round(round_.judge_secs, 1),

@@ -82,7 +82,8 @@ class Soak:
     """One run and how it went. `rate`: tasks per second; 0 becomes `part` of the `peak`, which is
     measured first, with the other workloads running. `peak_alone`: the same without them.
     `samples`: by gauge and node, a value each 5 s, at `sampled`: seconds from the start of the load
-    at that rate. `repeat_count`: further claims of the main load's tasks."""
+    at that rate. `repeat_count`: further claims of the main load's tasks. `missed`: the faults
+    that do not count, because they met nobody or never ended."""
 
     secs: float
     rate: float
@@ -98,6 +99,7 @@ class Soak:
     settings: dict[str, Any] = field(default_factory=lambda: dict(SETTINGS))
     account: Account = field(default_factory=Account)
     strikes: list[Strike] = field(default_factory=list)
+    missed: list[Strike] = field(default_factory=list)
     struck: list[Aim] = field(default_factory=list)
     sampled: list[float] = field(default_factory=list)
     load_averages: list[float] = field(default_factory=list)
@@ -191,7 +193,7 @@ async def run_soak(
             with _noted(soak):
                 soak.violations += await bursts.finish(disruptive(history.kills, probe.acks))
             soak.bursts = bursts.counts
-            soak.features = dict(sorted((features.seen + orders.seen).items()))
+            soak.features = dict(sorted((features.seen + orders.seen + scene.seen).items()))
             await _drain(soak, load, workflows, backlog)
             await _end(soak, cluster, workflows, sum(call.ok for call in probe.calls))
     soak.repeat_count = len(load.claims.repeats)
@@ -229,9 +231,12 @@ async def _strikes(
     load, probe = clients
     for aim in soak.plan:
         soak.struck.append(aim)
-        strike = await striker.strike(aim.nemesis, aim.target)
-        if not strike.missed:
-            soak.strikes.append(strike)
+        try:
+            strike = await striker.strike(aim.nemesis, aim.target)
+        finally:
+            if striker.under_way is not None:
+                soak.missed.append(striker.under_way)
+        (soak.missed if strike.missed else soak.strikes).append(strike)
         load.check()
         soak.acks = probe.acks
         on_strike(strike)

@@ -50,7 +50,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "repeats": soak.repeat_count,
         "bursts": soak.bursts,
         "failed": len(soak.failed),
-        "failed_by_fault": by_fault(soak.failed, soak.strikes),
+        "failed_by_fault": by_fault(soak.failed, [*soak.strikes, *soak.missed]),
         "workflows": soak.workflows,
         "features": soak.features,
         "reached": reached(soak.features, soak.workflows, volumes),

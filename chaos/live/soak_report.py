@@ -55,6 +55,7 @@ def render(soak: Soak, row: Mapping[str, Any]) -> str:
         "</div>",
         "<h2>Time without service</h2>",
         f'<div class="card">{_gaps(soak)}</div>',
+        *_failed_probes(row["failed_by_fault"]),
         "<h2>Settings</h2>",
         '<div class="card"><code>'
         + escape(f"seed {soak.seed}, {soak.form}, {soak.nodes} nodes\n")
@@ -79,6 +80,14 @@ def _numbers(soak: Soak, row: Mapping[str, Any]) -> list[tuple[str, str, str]]:
         (f"{row['bursts'].get('tasks', 0):,}", "tasks in bursts", ""),
         (f"{row['bursts'].get('repeats', 0):,}", "repeated runs in bursts", ""),
     ]
+
+
+def _failed_probes(groups: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    items = "".join(
+        f"<li>{group['count']:,} after {escape(fault)}: {escape(group['first_error'])}</li>"
+        for fault, group in groups.items()
+    )
+    return ["<h2>Failed probes</h2>", f'<ul class="card">{items}</ul>'] if items else []
 
 
 def _bands(soak: Soak) -> list[Band]:

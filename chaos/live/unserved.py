@@ -1,6 +1,7 @@
 """Finds the calls that failed during an outage, although they should have waited for its end."""
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Any
 
 from chaos.history import REFUSED, UNKNOWN, Call, History
@@ -27,8 +28,9 @@ def without_service(history: History, *, planned: bool = False) -> list[Call]:
 def by_fault(failed: Sequence[Call], strikes: Sequence[Strike]) -> dict[str, dict[str, Any]]:
     """Groups failed calls by the latest fault. Each group has its count and its first error."""
     groups: dict[str, dict[str, Any]] = {}
+    in_order = sorted(strikes, key=attrgetter("at"))
     for call in failed:
-        faults = [str(strike.aim) for strike in strikes if strike.at <= call.end]
+        faults = [str(strike.aim) for strike in in_order if strike.at <= call.end]
         latest = faults[-1] if faults else "no fault"
         group = groups.setdefault(latest, {"count": 0, "first_error": call.error})
         group["count"] += 1

@@ -165,6 +165,18 @@ def test_failed_probes_are_recorded_with_the_latest_fault_and_their_error(soak: 
     }
 
 
+def test_the_report_blames_failed_probes_on_a_fault_that_does_not_count(soak: Soak) -> None:
+    soak.strikes = [Strike("kill", "leader", ("n1",), at=10.0, wall=0.0, over=11.0, whole=12.0)]
+    soak.missed = [Strike("full disk", "leader", ("n2",), at=5.0, wall=0.0, missed="met nobody")]
+    soak.failed = [
+        Call("submit", start=6.0, args={}, end=7.0, error="the disk is full"),
+        Call("submit", start=10.0, args={}, end=11.0, error="no leader"),
+    ]
+    report = render(soak, row_of(soak))
+    assert "1 after full disk@leader: the disk is full" in report
+    assert "1 after kill@leader: no leader" in report
+
+
 def test_the_report_and_the_page_show_both_peaks_and_the_bursts(soak: Soak) -> None:
     soak.bursts = {"bursts": 2, "tasks": 600, "delayed": 150, "repeats": 1}
     soak.repeat_count = 4
