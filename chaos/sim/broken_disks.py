@@ -2,20 +2,27 @@
 
 import asyncio
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 from chaos.sim.broken import _put, build
 from chaos.sim.plan import Fault
-from cluster.replication.folder import rereader
 from cluster.replication.folder.rereader import Rereader
 from cluster.replication.keeper import Keeper
 from cluster.replication.members.roster import Roster
 from cluster.replication.raft.elections import Elections
 from cluster.replication.raft.fitness import Fitness, Ranking
-from cluster.server.dispatch import dispatcher
-from cluster.storage.errors import StorageFailed
+from cluster.server.waiting.parked_claims import ParkedClaims
+from cluster.storage.errors import DataDamaged, StorageFailed
+from cluster.storage.log import entry_files
+from cluster.storage.state.volumes import records
 
 LEADER = 0
+
+
+def _running_process() -> Any:
+    loop: Any = asyncio.get_running_loop()
+    return loop.process
 
 
 # --- old disks (A10) ------------------------------------------------------------------------------
@@ -58,15 +65,23 @@ def _full_member_abstains(stack: ExitStack) -> None:
     may_campaign = Elections._may_campaign
 
     def only_with_room(self: Elections) -> bool:
-        loop: Any = asyncio.get_running_loop()
-        return may_campaign(self) and not loop.process.disk.is_below_reserve
+        return may_campaign(self) and not _running_process().disk.is_below_reserve
 
     _put(stack, Elections, "_may_campaign", only_with_room)
 
 
-@build("a full leader that refuses outcomes", "L6", nodes=3, plan=_low_disks, shows="do not drain")
-def _everything_grows(stack: ExitStack) -> None:
-    _put(stack, dispatcher, "grows", lambda machine, command: True)
+@build("a full leader that refuses claims", "L6", nodes=3, plan=_low_disks, shows="do not drain")
+def _claims_grow(stack: ExitStack) -> None:
+    claim = ParkedClaims.claim
+
+    def only_with_room(self: ParkedClaims, session: Any, tag: Any) -> None:
+        refusal = _running_process().replica.growth_refused()
+        if refusal is None:
+            claim(self, session, tag)
+        else:
+            session.deliver(tag, refusal)
+
+    _put(stack, ParkedClaims, "claim", only_with_room)
 
 
 # --- read errors (L3) -----------------------------------------------------------------------------
@@ -83,7 +98,11 @@ def _read_errors(seed: int) -> list[Fault]:
 
 @build("a read error that counts as damage", "L3", nodes=3, plan=_read_errors, shows="intact")
 def _verdict_at_once(stack: ExitStack) -> None:
-    _put(stack, rereader, "UNREADABLE_SECS", 0.0)
+    def damage(path: Path, error: OSError, read_again: object) -> DataDamaged:
+        return DataDamaged(path, str(error))
+
+    _put(stack, entry_files, "bad_read", damage)
+    _put(stack, records, "bad_read", damage)
 
 
 @build("a start that ends at a read error", "L3", nodes=3, plan=_read_errors, shows="ended")

@@ -63,12 +63,15 @@ class ReserveCheck:
             self._check_circling()
         else:
             self._settled_term_count = self._world.counts["terms led"]
-        if is_settled and full_count == len(members):
+        are_all_full = full_count == len(members)
+        if not (is_settled and are_all_full):
+            self._led_at = self._drained_at = self._world.now
+        if are_all_full:
             self._world.counts["all below the reserve"] += 1
             self._check_leader(members)
             self._check_draining()
         else:
-            self._led_at = self._drained_at = self._world.now
+            self._unfinished_count = 0
 
     def _check_refusals(self) -> None:
         """Adds up the time in which leaders refuse. A new election does not reset the sum."""
