@@ -270,6 +270,8 @@ def _machine(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
     if not path.startswith("taskq/machine/"):
         return
     room = path.split("/")[2]
+    if room == "mending":  # a repair rewrites the stored records of all parts
+        return
     for one in found:
         is_feature = any(one.within(f"taskq.machine.{name}") for name in FEATURES)
         if is_feature and room not in (*FEATURES, "features.py"):

@@ -11,13 +11,13 @@ from cluster.replication.log.journal import STAND_IN
 from cluster.replication.members.founding_record import FoundingStage, record_of
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import decode_record, founders
+from cluster.replication.offline.state_check import StateCheck
 from cluster.replication.raft.raft import REGULAR
 from cluster.storage.folder.identity import Identity
 from cluster.storage.folder.unfinished import marked
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
 from cluster.storage.log.log_records import Entry
 from cluster.storage.offline.looking import look
-from taskq.machine.account import Account
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.record import unpack
@@ -76,30 +76,10 @@ class _LogTail:
             self.stamps = elapsed, wall
 
 
-class _StateCheck:
-    """Checks that the state's records match the counters that the state itself stores."""
-
-    def __init__(self) -> None:
-        self._account = Account()
-        self._unreadable = ""
-
-    def take(self, key: bytes, value: bytes) -> None:
-        if self._unreadable:
-            return
-        try:
-            self._account.take(key, value)
-        except (ValueError, LookupError, TypeError, AssertionError) as error:
-            self._unreadable = f"a record cannot be read: {error}"
-
-    def mistake(self) -> str:
-        """Returns a description of the first problem, or "" if the state is complete."""
-        return self._unreadable or next(self._account.mistakes(), "")
-
-
 def examine(path: Path) -> Findings:
     """Summarizes a stopped node's folder without changing it. Raises the errors of `look`."""
     tail = _LogTail()
-    state_check = _StateCheck()
+    state_check = StateCheck()
     folder = look(path, (keys.MEMBERS, keys.CLOCKS), tail.take, state_check.take)
     tail.finish()
     identity = folder.identity

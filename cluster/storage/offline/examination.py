@@ -4,8 +4,8 @@ The folder has two databases: the Raft log, and the state that results from appl
 small file, the witness, records the number of the log's last synced write batch. In this module a
 "run" is a range of consecutive readable log entries, written as (first index, last index).
 
-The examination works on temporary copies, and leaves the data unchanged. `taskq repair` shows
-`Examination.lines` and asks for confirmation before it repairs.
+The examination leaves the data unchanged. It checks files, and does not understand the state's
+records.
 """
 
 import enum
@@ -26,7 +26,7 @@ from cluster.storage.offline.salvage import newest_readable_head, readable_runs,
 from cluster.storage.state.state_store import read_state_head, read_volumes, verify_state
 from cluster.storage.state.volumes.scan import verify_values
 
-_NO_STATE = -1  # the value of `StateReport.index` if no consistent state is available
+_NO_STATE = -1  # the value of `StateReport.index` if no exact state is available
 
 
 class LogPlan(enum.Enum):
@@ -42,7 +42,7 @@ class StatePlan(enum.Enum):
     KEEP = "it is intact and is kept"
     CUT = "it is truncated at the damage, and the later entries are applied from the log"
     REBUILD = "it is rebuilt from the log"
-    SALVAGE = "every readable record is kept; the state may be inconsistent"
+    SALVAGE = "a new state is built from the readable records"
 
 
 @dataclass(slots=True)
@@ -58,6 +58,24 @@ class LogReport:
     plan: LogPlan = LogPlan.KEEP
     keep: tuple[int, int] = (0, 0)  # the run that the plan `KEEP_RUN` keeps, or (0, 0) for none
 
+    @property
+    def first(self) -> int:
+        """The first entry that the log is known to have had, or 0."""
+        return self.head.first if self.head else 0
+
+    def reach(self, index: int) -> int:
+        """Returns the last entry that a state at `index` can apply without leaving one out."""
+        return max([index, *(last for first, last in self.runs if first <= index + 1)])
+
+    @property
+    def may_lack_end(self) -> bool:
+        """Whether batches of unknown content may be missing after the readable ones."""
+        if self.damage is None:
+            return False
+        if self.attestation is None or self.head is None:
+            return True
+        return self.attestation.number > self.number
+
 
 @dataclass(slots=True)
 class StateReport:
@@ -66,6 +84,8 @@ class StateReport:
     damage: DataDamaged | None = None  # None if the state is intact
     index: int = _NO_STATE  # the last log entry that the usable part of the state includes
     plan: StatePlan = StatePlan.KEEP
+    # The plans that give an exact state, with the last entry that this state includes.
+    exact: dict[StatePlan, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -77,8 +97,8 @@ class Examination:
     state: StateReport
     # Entries that a repair loses, as ranges of (first, last) index.
     lost: list[tuple[int, int]] = field(default_factory=list)
-    # Whether a repair also loses an unknown amount of other data.
-    unknown_loss: bool = False
+    # Whether records of the state are lost.
+    loses_records: bool = False
 
     @property
     def healthy(self) -> bool:
@@ -88,30 +108,47 @@ class Examination:
     @property
     def lossless(self) -> bool:
         """Whether a repair loses no acknowledged data."""
-        return not self.lost and not self.unknown_loss
+        return not (self.lost or self.loses_records or self.log.may_lack_end)
+
+    def plans(self) -> list[StatePlan]:
+        """Returns the plans that are possible for the state, the most promising first."""
+        exact = self.state.exact
+        by_reach = sorted(exact, key=lambda plan: -self.log.reach(exact[plan]))
+        if self.state.damage is None or self.exact_reach() >= self.log.last > 0:
+            return [*by_reach, StatePlan.SALVAGE]
+        return [StatePlan.SALVAGE, *by_reach]
+
+    def exact_reach(self) -> int:
+        """Returns the last entry up to which an exact state can be had, or -1."""
+        return max(map(self.log.reach, self.state.exact.values()), default=_NO_STATE)
+
+    def adopt(self, plan: StatePlan, index: int) -> None:
+        """Plans for a state that ends at `index`: chooses the log's run, and notes what is lost."""
+        log = self.log
+        self.state.plan = plan
+        self.state.index = index
+        # A run continues the state if it includes the state's last entry, or starts right after it.
+        continuing = [(first, last) for first, last in log.runs if first - 1 <= index <= last]
+        log.keep = continuing[-1] if continuing else (0, 0)
+        reach = log.reach(index)
+        self.lost = [(reach + 1, log.last)] if reach < log.last else []
 
     def lines(self) -> list[str]:
         """Describes the findings and the plan for the operator."""
         log_plan: str = self.log.plan.value
         if self.log.plan is LogPlan.KEEP_RUN:
             log_plan += f" ({_format_runs([self.log.keep])})"
-        state_plan: str = self.state.plan.value
-        if self.state.plan is StatePlan.CUT:
-            state_plan += f" (up to entry {self.state.index})"
         lines = [
             f"log: {self.log.damage or 'intact'}",
             f"log: readable entries {_format_runs(self.log.runs) or 'none'}",
             f"log: {log_plan}",
             f"state: {self.state.damage or 'intact'}",
-            f"state: {state_plan}",
+            f"state: {self.state.plan.value}",
         ]
         if self.lost:
             lines.append(f"permanently lost: entries {_format_runs(self.lost)}")
-        if self.unknown_loss:
-            lines.append("permanently lost: an unknown amount of unreadable data")
-        if self.lossless:
-            lines.append("nothing that was acknowledged is lost")
-        lines.append("the originals are kept in set-aside/")
+        if self.log.may_lack_end:
+            lines.append("permanently lost: an unknown number of entries at the end of the log")
         return lines
 
 
@@ -153,12 +190,11 @@ def examine_log(directory: Path, witness: Path) -> LogReport:
     if is_missing_or_empty(directory):
         return report
     # The log is damaged. Find out what is still readable.
-    with salvaged_copy(directory) as database:
+    with salvaged_copy(directory) as (database, _):
         newest = newest_readable_head(database)
         if newest is not None:
             report.number, report.head = newest
-        first_index = report.head.first if report.head else 0
-        report.runs = readable_runs(database, first_index)
+        report.runs = readable_runs(database, report.first)
     if report.head:
         report.last = report.head.last
     for _, last in report.runs:
@@ -235,66 +271,34 @@ def cut_condition(directory: Path) -> Condition:
     return condition
 
 
+def state_in_use(path: Path) -> Path:
+    """Returns the state that a node would open: a received snapshot, if there is a complete one."""
+    received = received_name(path / "state")
+    return received if is_there(received) else path / "state"
+
+
 def examine_data(path: Path) -> Examination:
     """Examines a data folder, which the caller has locked, and plans its repair.
 
     Raises NewerFormat, StorageFailed or OSError.
     """
     log = examine_log(path / "log", path / "witness")
-    # If a complete snapshot is waiting to replace the state, `repair` will install it first.
-    received = received_name(path / "state")
-    state = examine_state(received if is_there(received) else path / "state")
-    examination = Examination(path, log, state)
-    starts_at_one = False
-    if log.runs:
-        first_readable, _ = log.runs[0]
-        starts_at_one = first_readable == 1
-    if state.damage is None and not log.last:
+    state = examine_state(state_in_use(path))
+    if not log.last:
         # The log shows no entries, but it must once have reached the state's last entry.
-        log.last = state.index
-    if state.index != _NO_STATE and not _continues_after(log, state.index):
-        if state.damage is None:
-            state.damage = DataDamaged(
-                path / "state", f"it ends at entry {state.index}, before the log begins"
-            )
-        state.index = _NO_STATE
-    if state.damage is not None:
-        if state.index != _NO_STATE:
-            state.plan = StatePlan.CUT
-        elif starts_at_one:
-            state.plan = StatePlan.REBUILD
-            state.index = 0
-        else:
-            state.plan = StatePlan.SALVAGE
-            examination.unknown_loss = True
-    _choose_run(examination)
-    return examination
-
-
-def _continues_after(log: LogReport, index: int) -> bool:
-    """Returns whether the readable log continues a state that ends at `index`, without a gap."""
-    if index >= log.last:
-        return True  # the state already includes the whole log
-    return any(first <= index + 1 <= last for first, last in log.runs)
-
-
-def _choose_run(examination: Examination) -> None:
-    """Chooses the run of a damaged log that continues the state, and records what is lost."""
-    log = examination.log
-    index = examination.state.index
-    if log.plan is LogPlan.KEEP:
-        return
-    if index == _NO_STATE:
-        candidates = log.runs  # there is no state to continue, so the newest run is kept
+        log.last = max(state.index, 0)
+    if state.damage is None and state.index + 1 < log.first:
+        problem = f"it ends at entry {state.index}, before the log begins"
+        state.damage = DataDamaged(path / "state", problem)
+    if state.index != _NO_STATE:
+        state.exact[StatePlan.KEEP if state.damage is None else StatePlan.CUT] = state.index
+    if log.reach(0):
+        state.exact[StatePlan.REBUILD] = 0
+    examination = Examination(path, log, state)
+    plan = examination.plans()[0]
+    if plan is StatePlan.SALVAGE:
+        state.plan = plan  # only the salvage itself shows where this state ends
+        examination.loses_records = True
     else:
-        # A run continues the state if it includes the state's last entry, or starts right after it.
-        candidates = [(first, last) for first, last in log.runs if first - 1 <= index <= last]
-    log.keep = candidates[-1] if candidates else (0, 0)
-    _, last_kept = log.keep
-    last_surviving = max(last_kept, index)
-    if last_surviving < log.last:
-        examination.lost.append((last_surviving + 1, log.last))
-    if log.attestation is None or log.head is None:
-        examination.unknown_loss = True  # there is no way to tell whether batches are missing
-    elif log.attestation.number > log.number:
-        examination.unknown_loss = True  # synced batches are missing, and their content is unknown
+        examination.adopt(plan, state.exact[plan])
+    return examination

@@ -1,7 +1,7 @@
 """Reads the data folder of a stopped node, and reports how far its Raft log and its state go.
 
-The state is the database that results from applying the log. Both are read from temporary copies,
-so the data stays unchanged. Damage to either is reported in the result instead of being raised.
+The state is the database that results from applying the log. The data stays unchanged. Damage to
+either is reported in the result instead of being raised.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,10 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.folder.files import is_there
 from cluster.storage.folder.identity import Identity, require_identity
 from cluster.storage.folder.lock import FolderLock
-from cluster.storage.folder.swap import received_name
 from cluster.storage.folder.witness import read_witness
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.opening import Condition, check_folder
@@ -26,6 +24,7 @@ from cluster.storage.log.log_records import (
     entry_key,
     entry_term,
 )
+from cluster.storage.offline.examination import state_in_use
 from cluster.storage.state.state_records import DATA, after_prefix
 from cluster.storage.state.state_store import read_state_head, verify_state
 from cluster.storage.state.volumes.records import value_of
@@ -73,25 +72,34 @@ def look(
         lock.release()
 
 
+def read_pairs(path: Path, on_pair: Callable[[bytes, bytes], None]) -> None:
+    """Calls `on_pair` with each key and value of the state, in key order.
+
+    The caller must hold the folder's lock. Raises DataDamaged or StorageFailed.
+    """
+    check_folder(state_in_use(path), lambda database, _: _pass_pairs(database, on_pair))
+
+
+def _pass_pairs(database: Database, on_pair: Callable[[bytes, bytes], None]) -> None:
+    # In the database, each key of the state has the prefix `DATA`.
+    for database_key, record in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
+        key = database_key.removeprefix(DATA)
+        on_pair(key, value_of(database, key, record))
+
+
 def _look_at_state(
     path: Path, wanted: Sequence[bytes], on_pair: Callable[[bytes, bytes], None], summary: Look
 ) -> None:
-    # If a complete snapshot is waiting to replace the state, read the snapshot instead.
-    received = received_name(path / "state")
-
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
-        # In the database, each key of the state has the prefix `DATA`.
-        for database_key, record in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
-            key = database_key.removeprefix(DATA)
-            on_pair(key, value_of(database, key, record))
+        _pass_pairs(database, on_pair)
         _number, _floor, summary.index, summary.terms, _digest = read_state_head(database)
         for key in wanted:
             stored = database.get(DATA + key)
             summary.records[key] = None if stored is None else value_of(database, key, stored)
 
     try:
-        check_folder(received if is_there(received) else path / "state", verify)
+        check_folder(state_in_use(path), verify)
     except DataDamaged as damage:
         summary.state_damage = str(damage)
 

@@ -1,27 +1,19 @@
 """Recovers the readable part of a damaged LevelDB database into a copy, for `taskq repair`.
 
-First, batches with bad checksums are removed from the copy's write-ahead files. Then LevelDB's own
-repair drops the table blocks with bad checksums.
-
-The result may be inconsistent: if the newest value of a key was lost, an older value can reappear.
-Salvaged log entries are therefore checked again, and a salvaged state is always reported as a loss
-of data.
+The copy may be inconsistent, because the older value of a key reappears if its newest was lost. So
+salvaged log entries are checked again here, and a salvaged state is checked by its reader.
 """
 
-import os
-import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
-from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.folder.files import discard_unfinished, is_there
+from cluster.storage.errors import DataDamaged
+from cluster.storage.folder.files import discard_unfinished
 from cluster.storage.leveldb.batches import PREFIX, STOP, batch_number, check_format
-from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.database import Database
-from cluster.storage.leveldb.manifest import live_logs, read_manifest, table_path
-from cluster.storage.leveldb.side_files import side_file_paths
-from cluster.storage.leveldb.wal import frame_records, readable_records
+from cluster.storage.leveldb.side_files import ENTRIES_SUFFIX, VOLUME_SUFFIX, DiskSideFiles
 from cluster.storage.log.entry_files import read_command
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
@@ -31,47 +23,52 @@ from cluster.storage.log.log_records import (
     entry_key,
     entry_term,
 )
+from cluster.storage.offline.readable import ReadableFiles
+from taskq.limits import MIB
+
+CHUNK_SIZE = 4 * MIB  # bytes per write batch while a database is built
 
 
-def _files_to_copy(directory: Path) -> list[Path]:
-    """Returns the data files that the manifest lists, or all data files if it is unreadable."""
-    try:
-        manifest = read_manifest(directory)
-    except DataDamaged:
-        return [path for path in directory.iterdir() if path.suffix in (".ldb", ".sst", ".log")]
-    tables = [table_path(directory, number) for number in manifest.tables]
-    existing_tables = [path for path in tables if is_there(path)]
-    return [*existing_tables, *live_logs(directory, manifest)]
+class Salvaged(NamedTuple):
+    """An open copy of a damaged database."""
+
+    database: Database
+    is_complete: bool  # false if LevelDB's files are known to have held more
 
 
 @contextmanager
-def salvaged_copy(directory: Path) -> Iterator[Database]:
-    """Opens a repaired copy of `directory`, and deletes the copy on exit. Raises StorageFailed."""
+def salvaged_copy(directory: Path) -> Iterator[Salvaged]:
+    """Opens a copy of the readable records, and deletes it on exit.
+
+    The copy reads the original's side files. Raises StorageFailed or OSError.
+    """
     copy = directory.with_name(directory.name + ".checking")
     discard_unfinished(copy)
     try:
-        copy.mkdir()
-        for path in [*_files_to_copy(directory), *side_file_paths(directory)]:
-            target = copy / path.name
-            if path.suffix == ".log":
-                # LevelDB's repair ignores the checksums of write-ahead files, so it would keep
-                # corrupted records.
-                target.write_bytes(frame_records(readable_records(path.read_bytes())))
-                continue
-            try:
-                os.link(path, target)
-            except OSError:
-                shutil.copyfile(path, target)
-        plyvel.repair_db(str(copy), paranoid_checks=True, compression=None)
-        database = Database.open(copy, create=False)
-        try:
-            yield database
-        finally:
-            database.close()
-    except (OSError, plyvel.Error) as error:
-        raise StorageFailed(f"a copy of {directory} could not be repaired: {error}") from error
+        files = ReadableFiles(directory)
+        with closing(Database.open(copy, create=True)) as database:
+            for chunk in in_chunks(files.pairs()):
+                database.write(chunk)
+            database.side_files = DiskSideFiles(directory, ENTRIES_SUFFIX)
+            database.volume_files = DiskSideFiles(directory, VOLUME_SUFFIX)
+            yield Salvaged(database, files.is_complete)
     finally:
         discard_unfinished(copy)
+
+
+def in_chunks(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Groups pairs into lists of about `CHUNK_SIZE` bytes."""
+    chunk = []
+    size = 0
+    for key, value in pairs:
+        chunk.append((key, value))
+        size += len(key) + len(value)
+        if size >= CHUNK_SIZE:
+            yield chunk
+            chunk = []
+            size = 0
+    if chunk:
+        yield chunk
 
 
 def newest_readable_head(database: Database) -> tuple[int, Head] | None:

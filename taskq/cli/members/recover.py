@@ -102,6 +102,7 @@ def recover_command(
     """
     require_broker("cluster recover")
     from cluster.replication.offline.recovering import obstacles, recover
+    from cluster.replication.offline.repairing import Report, repair
     from cluster.storage.errors import StorageError
     from taskq.cli.backup.restore import steps_to_grow
 
@@ -110,17 +111,26 @@ def recover_command(
     if not as_json:
         for line in lines:
             print_text(line)
-    problems = list(obstacles(node))
-    if problems:
-        raise Failure(f"Nothing was changed: {'; '.join(problems)}")
-    if not accept_loss:
-        raise Failure("Nothing was changed. Pass --accept-loss to recover the node.")
-    if not _is_confirmed(node, node_id, yes):
-        raise Failure(
-            f"Nothing was changed: the folder belongs to {node.node_id}. Pass --node-id"
-            f" {node.node_id} to confirm."
-        )
+
+    def confirm_repair(report: Report) -> bool:
+        if report.losses is None:
+            return False  # `taskq repair` can do this without a recovery
+        lines.extend(report.lines())
+        if not as_json:
+            for line in report.lines():
+                print_text(line)
+        _require_consent(node, accept_loss, node_id, yes)
+        return True
+
     try:
+        is_repaired = False
+        if node.trouble and node.member and node.cluster_id:
+            is_repaired = repair(node.path, confirm_repair, for_recovery=True).is_repaired
+        if not is_repaired:
+            problems = list(obstacles(node))
+            if problems:
+                raise Failure(f"Nothing was changed: {'; '.join(problems)}")
+            _require_consent(node, accept_loss, node_id, yes)
         recovery = recover(folder.absolute())
     except StorageError as error:
         raise Failure(str(error)) from error
@@ -164,6 +174,17 @@ def _explain(node: Findings) -> list[str]:
         "Entries that only the other members have are lost, even if they were acknowledged."
     )
     return [*lines, *(f"NB: {warning}." for warning in node.warnings)]
+
+
+def _require_consent(node: Findings, accept_loss: bool, node_id: str | None, yes: bool) -> None:
+    """Raises Failure unless the user accepts the loss and confirms the node."""
+    if not accept_loss:
+        raise Failure("Nothing was changed. Pass --accept-loss to recover the node.")
+    if not _is_confirmed(node, node_id, yes):
+        raise Failure(
+            f"Nothing was changed: the folder belongs to {node.node_id}. Pass --node-id"
+            f" {node.node_id} to confirm."
+        )
 
 
 def _is_confirmed(node: Findings, node_id: str | None, yes: bool) -> bool:

@@ -10,7 +10,7 @@ import click
 
 from taskq.cli.command import Command, Failure, json_option
 from taskq.cli.local.process import require_broker
-from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text
+from taskq.cli.terminal.output import ask, note, print_answer, print_text
 from taskq.machine.records.entry import UnreadableEntry, decode_entry
 
 
@@ -42,12 +42,21 @@ def repair_command(
 ) -> None:
     """Repair the data folder of a stopped node.
 
-    The command shows what is damaged and what can be saved, and asks for confirmation. The original
-    files are never deleted; they are kept next to the folder.
+    The command shows what is damaged and which tasks are affected, and asks for confirmation. Tasks
+    that have lost their payloads become dead letters. The original files are kept in set-aside/.
     """
     require_broker("repair")
+    from cluster.replication.offline.repairing import Report, repair
     from cluster.storage.errors import StorageError
-    from cluster.storage.offline.repair import examine, repair
+
+    def show(report: Report) -> None:
+        if not as_json:
+            for line in report.lines():
+                print_text(line)
+
+    def confirm(report: Report) -> bool:
+        show(report)
+        return not dry_run and _is_confirmed(report.lossless, yes, accept_loss)
 
     if not folder.is_dir():
         raise Failure(f"{folder} is not a folder.")
@@ -56,32 +65,33 @@ def repair_command(
         if skip_entry is not None:
             _skip_entry(folder, skip_entry, accepted=accept_loss, dry_run=dry_run, as_json=as_json)
             return
-        findings = examine(folder)
-        lines = findings.lines()
-        if not as_json:
-            for line in lines:
-                print_text(line)
-        document = {"healthy": findings.healthy, "lossless": findings.lossless, "findings": lines}
-        if findings.healthy or dry_run:
-            text = "Nothing to repair." if findings.healthy else "Nothing was changed."
-            print_answer(document | {"repaired": False, "set_aside": []}, text, as_json)
-            return
-        if not _is_confirmed(findings.lossless, yes, accept_loss):
-            raise Failure(
-                "Nothing was changed. Pass --yes to repair if no data is lost, or --accept-loss to"
-                " repair in any case."
-            )
-        # If data will be lost, the user has just confirmed that, by an option or at the prompt.
-        result = repair(folder, accept_loss=not findings.lossless)
+        report = repair(folder, confirm)
     except StorageError as error:
         raise Failure(str(error)) from error
-    set_aside = [str(path) for path in result.set_aside]
-    if as_json:
-        print_json(document | {"repaired": True, "set_aside": set_aside})
-        return
-    print_text("Repaired.")
-    for path in set_aside:
-        print_text(f"The original is now {path}")
+    if report.healthy:
+        show(report)
+        text = "Nothing to repair."
+    elif report.is_repaired:
+        text = "Repaired."
+    elif dry_run:
+        text = "Nothing was changed."
+    else:
+        raise Failure(
+            "Nothing was changed. Pass --yes to repair if no data is lost, or --accept-loss to"
+            " repair in any case."
+        )
+    document = {
+        "healthy": report.healthy,
+        "lossless": report.lossless,
+        "findings": report.lines(),
+        "tasks": report.tasks(),
+        "repaired": report.is_repaired,
+        "set_aside": [str(path) for path in report.set_aside],
+    }
+    print_answer(document, text, as_json)
+    if not as_json:
+        for path in report.set_aside:
+            print_text(f"The original is now {path}")
 
 
 def _is_confirmed(lossless: bool, yes: bool, accept_loss: bool) -> bool:

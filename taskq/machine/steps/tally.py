@@ -186,6 +186,11 @@ class StepTally:
         if task.steps & SUSPENDED:
             self._actual_counts.suspended += 1
 
+    @property
+    def is_balanced(self) -> bool:
+        """Whether the records match each other and their tasks, whatever the stored totals are."""
+        return not any(self._balances.values())
+
     def mistakes(self) -> Iterator[str]:
         """Yields a message for each kind of inconsistency that was found."""
         yield from (message for message, balance in self._balances.items() if balance)

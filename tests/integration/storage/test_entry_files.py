@@ -12,7 +12,8 @@ from cluster.storage.log.entry_files import LARGE_COMMAND_SIZE
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.offline.looking import look
-from cluster.storage.offline.repair import examine, repair
+from cluster.storage.offline.repair import examine
+from tests.integration.storage.file_repair import repair_files
 
 
 def entry(index, term=1):
@@ -166,5 +167,5 @@ def test_damage_is_found_and_repaired(log, tmp_path, damage, lost_index):
         open_log(tmp_path)
 
     assert examine(tmp_path).lost == [(lost_index, 10)]
-    repair(tmp_path, accept_loss=True)
+    repair_files(tmp_path)
     assert stored_entries(tmp_path) == ENTRIES[: lost_index - 1]

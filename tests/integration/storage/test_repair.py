@@ -1,4 +1,4 @@
-"""A repair keeps all that can be kept, says what it loses, and never loses anything unasked."""
+"""The repair of files keeps all that can be kept, and says what it loses."""
 
 import os
 from dataclasses import replace
@@ -7,15 +7,16 @@ from pathlib import Path
 import pytest
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.errors import FolderInUse, FolderRefused, NoIdentity
+from cluster.storage.errors import FolderInUse, NoIdentity
 from cluster.storage.log.flags import UNCERTAIN_FLAG
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.offline import repair as repairs
 from cluster.storage.offline.examination import LogPlan, StatePlan
-from cluster.storage.offline.repair import REPAIRED_FLAG, examine, repair
+from cluster.storage.offline.repair import REPAIRED_FLAG, examine
 from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
+from tests.integration.storage.file_repair import repair_files
 
 LAST = 100
 
@@ -50,11 +51,11 @@ def test_a_whole_folder_is_left_alone(tmp_path: Path) -> None:
     assert found.healthy
     assert found.lossless
     assert found.log.runs == [(1, LAST)]
-    assert repair(root).set_aside == []
+    assert repair_files(root) == []
     assert untouched(root) == before
 
 
-def test_a_hole_in_the_log_above_the_state_is_a_loss_that_must_be_accepted(tmp_path: Path) -> None:
+def test_a_hole_in_the_log_above_the_state_is_a_loss(tmp_path: Path) -> None:
     root = filled(tmp_path / "data", applied=30)
     path = damage.wal(root / "log")
     damage.flip_value(path, 61)
@@ -71,13 +72,10 @@ def test_a_hole_in_the_log_above_the_state_is_a_loss_that_must_be_accepted(tmp_p
     assert found.lost == [(last + 1, LAST)]
     text = "\n".join(found.lines())
     assert f"permanently lost: entries {last + 1} to {LAST}" in text
-    with pytest.raises(FolderRefused, match="permanently lost"):
-        repair(root)
-    assert untouched(root) == before
 
-    done = repair(root, accept_loss=True)
-    assert [path.name.split("-", 1)[1] for path in done.set_aside] == ["log"]
-    original = done.set_aside[0]
+    originals = repair_files(root)
+    assert [path.name.split("-", 1)[1] for path in originals] == ["log"]
+    original = originals[0]
     assert {path.name: path.read_bytes() for path in original.glob("*.log")} == {
         path.name: before[f"log/{path.name}"] for path in original.glob("*.log")
     }
@@ -109,7 +107,7 @@ def test_a_hole_in_the_log_below_the_state_loses_no_entry(tmp_path: Path) -> Non
     assert 20 < first <= 81
     assert last == LAST
     assert found.lossless
-    repair(root)
+    repair_files(root)
     log, state = reopened(root)
     assert log.read(81, LAST) == [(i, 1, damage.command(i)) for i in range(81, LAST + 1)]
     assert state.index == 80
@@ -123,7 +121,7 @@ def test_a_damaged_state_is_cut_and_the_log_has_the_rest(tmp_path: Path) -> None
     found = examine(root)
     assert (found.log.plan, found.state.plan) == (LogPlan.KEEP, StatePlan.CUT)
     assert found.lossless
-    repair(root)
+    repair_files(root)
     log, state = reopened(root)
     assert 20 <= state.index < 60
     assert list(state.iterate()) == sorted(
@@ -149,7 +147,7 @@ def test_a_state_with_a_damaged_table_is_built_again_from_a_whole_log(tmp_path: 
     assert found.state.damage is not None
     assert found.state.damage.path == path
     assert (found.state.plan, found.lossless) == (StatePlan.REBUILD, True)
-    repair(root)
+    repair_files(root)
     log, state = reopened(root)
     assert (state.index, list(state.iterate()), log.first_index) == (0, [], 1)
     log.close()
@@ -161,9 +159,7 @@ def test_a_state_that_nothing_can_rebuild_keeps_what_is_readable(tmp_path: Path)
     damage_table(root)
     found = examine(root)
     assert (found.state.plan, found.lossless) == (StatePlan.SALVAGE, False)
-    with pytest.raises(FolderRefused):
-        repair(root)
-    repair(root, accept_loss=True)
+    repair_files(root)
     log, state = reopened(root)
     kept = dict(state.iterate())
     assert 50 <= len(kept) < LAST
@@ -178,8 +174,8 @@ def test_a_missing_log_is_a_loss_of_unknown_size(tmp_path: Path) -> None:
     (root / "log").rename(tmp_path / "log")
     found = examine(root)
     assert not found.lossless
-    assert found.unknown_loss
-    repair(root, accept_loss=True)
+    assert found.log.may_lack_end
+    repair_files(root)
     log, state = reopened(root)
     assert (log.last_index, state.index) == (0, 80)
     log.close()
@@ -194,7 +190,7 @@ def test_a_lost_catalogue_loses_no_entry(tmp_path: Path, name: str) -> None:
     found = examine(root)
     assert found.log.keep == (1, LAST)
     assert found.lossless
-    repair(root)
+    repair_files(root)
     log, state = reopened(root)
     assert log.read(1, LAST) == [(i, 1, damage.command(i)) for i in range(1, LAST + 1)]
     log.close()
@@ -215,10 +211,10 @@ def test_a_crash_before_the_swap_leaves_the_original(
     with monkeypatch.context() as patch:
         patch.setattr(repairs, "swap_in", crash)
         with pytest.raises(KeyboardInterrupt):
-            repair(root)
+            repair_files(root)
     after = untouched(root)
     assert {name: after[name] for name in before} == before
-    repair(root)
+    repair_files(root)
     log, state = reopened(root)
     assert log.read(1, LAST) == [(i, 1, damage.command(i)) for i in range(1, LAST + 1)]
     log.close()
@@ -241,7 +237,7 @@ def test_a_crash_within_the_swap_is_finished_at_the_next_start(
     with monkeypatch.context() as patch:
         patch.setattr(os, "rename", rename)
         with pytest.raises(KeyboardInterrupt):
-            repair(root)
+            repair_files(root)
     assert not (root / "log").exists()
     log, state = reopened(root)
     assert log.read(1, LAST) == [(i, 1, damage.command(i)) for i in range(1, LAST + 1)]
@@ -255,7 +251,7 @@ def test_a_folder_in_use_or_without_identity_is_not_repaired(tmp_path: Path) -> 
         examine(root)
     (root / "node.json").unlink()
     with pytest.raises(NoIdentity):
-        repair(root)
+        repair_files(root)
 
 
 def test_a_member_that_loses_entries_in_a_repair_has_a_restricted_vote(tmp_path):
@@ -265,7 +261,7 @@ def test_a_member_that_loses_entries_in_a_repair_has_a_restricted_vote(tmp_path)
     write_ahead = max((root / "log").glob("*.log"))
     os.truncate(write_ahead, write_ahead.stat().st_size // 2)
 
-    repair(root, accept_loss=True)
+    repair_files(root)
 
     with DataDirectory.open(root, "n1") as directory:
         stores = directory.open_member_stores(listed=True)

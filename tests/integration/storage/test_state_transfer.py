@@ -7,11 +7,12 @@ import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, NoIdentity, StorageFailed
-from cluster.storage.offline.repair import examine, repair
+from cluster.storage.offline.repair import examine
 from cluster.storage.state.incoming_state import IncomingState
 from cluster.storage.state.state_store import StateStore
 from taskq.primitives.pairs import pack_pair, unpack_pairs
 from tests.integration.storage import damage
+from tests.integration.storage.file_repair import repair_files
 from tests.integration.storage.members import (
     STATE_INDEX,
     assert_state,
@@ -319,7 +320,7 @@ def test_a_repair_looks_at_the_state_that_was_received(tmp_path: Path) -> None:
     assert examine(root).state.damage is None
     after = damage.content(root)
     assert after == before
-    repair(root)
+    repair_files(root)
     state = StateStore.open(root / "state")
     assert (state.index, list(state.iterate())) == (500, [(b"a", b"1")])
     state.close()

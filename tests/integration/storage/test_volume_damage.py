@@ -3,7 +3,6 @@
 import errno
 import os
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -15,10 +14,11 @@ from cluster.storage.leveldb.side_files import DiskSideFiles
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.offline.examination import StatePlan
 from cluster.storage.offline.looking import look
-from cluster.storage.offline.repair import examine, repair
+from cluster.storage.offline.repair import examine
 from cluster.storage.state.volumes import keeper
 from tests.integration.storage import damage
 from tests.integration.storage.dying import crash_everywhere
+from tests.integration.storage.file_repair import repair_files
 from tests.integration.storage.volumes import (
     GIB,
     VALUE_SIZE,
@@ -288,7 +288,7 @@ def test_a_repair_salvages_the_readable_payloads(root, harm, lost):
     assert not examination.lossless
     assert path.name in look(root, [], lambda entry: None).state_damage
 
-    repair(root, accept_loss=True)
+    repair_files(root)
     assert stored_pairs(root) == dict(PAYLOADS.items() - payloads(lost).items())
 
 
@@ -316,10 +316,9 @@ def test_a_repair_cuts_a_state_back_only_to_batches_whose_volumes_exist(state, r
     assert volume_numbers(root) == [2, 3, 4]
     damage.flip_value(damage.wal(root / "state"), record=0)
 
-    repaired = repair(root)
-    assert repaired.examination.state.plan is StatePlan.CUT
+    assert examine(root).state.plan is StatePlan.CUT
+    [original] = repair_files(root)
     assert stored_pairs(root) == payloads(range(10, 30))
-    [original] = map(Path, repaired.set_aside)
     assert len(list(original.glob("*.volume"))) == 3
 
 
