@@ -52,7 +52,7 @@ def mend(folder: FolderRepair, draft: StateStore, skips: Mapping[int, int]) -> L
     """
     examination = folder.examination
     losses = Losses()
-    records = _BufferedRecords(draft)
+    records = _BufferedState(draft)
     substitutes = Substitutes(_applied_entries(folder, draft.index))
     replace_lost_payloads(records, substitutes)
     records.flush()
@@ -86,8 +86,8 @@ def mend(folder: FolderRepair, draft: StateStore, skips: Mapping[int, int]) -> L
     return losses
 
 
-class _BufferedRecords:
-    """Implements the `Records` of the machine's mending on a store, and writes in batches."""
+class _BufferedState:
+    """Implements the `StoredState` of the machine's mending on a store, and writes in batches."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
@@ -135,7 +135,7 @@ def _moment_at(folder: FolderRepair, index: int) -> recount.Moment:
 
 
 def _recount(
-    records: _BufferedRecords, draft: StateStore, moment: recount.Moment, losses: Losses
+    records: _BufferedState, draft: StateStore, moment: recount.Moment, losses: Losses
 ) -> None:
     waiting_parents = workflows.take_waiting_parents(records)
     ids = recount.strip(records, moment, losses)

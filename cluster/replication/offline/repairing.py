@@ -34,7 +34,7 @@ from taskq.machine.mending.records import Losses
 from taskq.machine.records import keys
 from taskq.machine.store.task import shown
 
-_BACKUP_REMEDY = "Restore a backup into a new folder with `taskq backup restore`"
+_BACKUP_REMEDY = "Restore a backup with `taskq backup restore FILE --data-dir NEW_DIR`"
 
 
 @dataclass

@@ -5,7 +5,7 @@ from typing import Final
 
 from taskq.machine.flow.lines import records as flow
 from taskq.machine.flow.unique import Hold, key_in
-from taskq.machine.mending.records import Losses, Records, delete_all, tasks_outside_pages
+from taskq.machine.mending.records import Losses, StoredState, delete_all, tasks_outside_pages
 from taskq.machine.mending.survivors import load_head, save_head
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
@@ -19,7 +19,7 @@ _RULES: Final = (flow.BLOCK, flow.LIMIT, flow.WEIGHT)
 _IDLE_RATE: Final = flow.KEY + b"\0"
 
 
-def recount_flow(records: Records, losses: Losses, elapsed: int) -> None:
+def recount_flow(records: StoredState, losses: Losses, elapsed: int) -> None:
     """Keeps blocks, limits and weights, and rebuilds the unique keys."""
     head = records.get(flow.HEAD)
     number, stored_count, _, *joined_count = [0, 0, 0] if head is None else unpack(head)
@@ -36,12 +36,12 @@ def recount_flow(records: Records, losses: Losses, elapsed: int) -> None:
         records.put(flow.HEAD, pack(number, count, 0, *joined_count))
 
 
-def _count(records: Records) -> int:
+def _count(records: StoredState) -> int:
     families = (flow.HEAD, flow.KEY, flow.KEY_DUE)
     return sum(1 for family in families for _ in records.iterate(family))
 
 
-def _recount_unique_keys(records: Records, losses: Losses, elapsed: int) -> None:
+def _recount_unique_keys(records: StoredState, losses: Losses, elapsed: int) -> None:
     users: defaultdict[bytes, list[bytes]] = defaultdict(list)
     for task in tasks_outside_pages(records):
         is_unfinished = task.state < COMPLETED or task.is_dead_with_undos
@@ -68,7 +68,7 @@ def _is_successor(task: Task) -> bool:
     return task.state == SCHEDULED and task.due_clock == NO_DUE and not task.steps & SUSPENDED
 
 
-def _take_key_away(records: Records, task: Task, losses: Losses) -> None:
+def _take_key_away(records: StoredState, task: Task, losses: Losses) -> None:
     assert task.terms is not None
     task.terms = task.terms._replace(unique="")
     save_head(records, task)

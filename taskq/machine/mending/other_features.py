@@ -6,7 +6,7 @@ from taskq.machine.catalogue.feature import CATALOGUE
 from taskq.machine.live.feature import Feature
 from taskq.machine.maps import memory as maps
 from taskq.machine.maps.feature import MAPS
-from taskq.machine.mending.records import Losses, Records, delete_all, tasks_outside_pages
+from taskq.machine.mending.records import Losses, StoredState, delete_all, tasks_outside_pages
 from taskq.machine.mending.survivors import save_head
 from taskq.machine.output.feature import OUTPUT
 from taskq.machine.records.keys import u64
@@ -15,7 +15,7 @@ from taskq.machine.schedules.feature import SCHEDULES
 from taskq.machine.schedules.memory import SCHEDULE
 
 
-def recount_other_features(records: Records, losses: Losses) -> None:
+def recount_other_features(records: StoredState, losses: Losses) -> None:
     """Leaves each of these features with records that pass its tally."""
     if not _is_complete(records, MAPS):
         _recount_maps(records)
@@ -35,7 +35,7 @@ def recount_other_features(records: Records, losses: Losses) -> None:
         losses.notes.append("the output, progress, values and kept logs of all tasks")
 
 
-def _is_complete(records: Records, feature: Feature) -> bool:
+def _is_complete(records: StoredState, feature: Feature) -> bool:
     tally = feature.tally()
     for family in sorted(feature.families):
         for key, record in records.iterate(family):
@@ -45,7 +45,7 @@ def _is_complete(records: Records, feature: Feature) -> bool:
     return not any(tally.mistakes())
 
 
-def _drop_output(records: Records) -> None:
+def _drop_output(records: StoredState) -> None:
     delete_all(records, *OUTPUT.families)
     for task in tasks_outside_pages(records):
         if task.has_output:
@@ -53,7 +53,7 @@ def _drop_output(records: Records) -> None:
             save_head(records, task)
 
 
-def _recount_maps(records: Records) -> None:
+def _recount_maps(records: StoredState) -> None:
     delete_all(records, *(family for family in MAPS.families if family != maps.PAIR))
     small_size = 0
     large_size = 0

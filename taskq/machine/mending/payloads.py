@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from taskq.commands import SubmitTask, SubmitTasks
-from taskq.machine.mending.records import Records, tasks_outside_pages
+from taskq.machine.mending.records import StoredState, tasks_outside_pages
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.record import pack, pack_raw, unpack_raw
@@ -67,7 +67,7 @@ def _submits_in(commands: list[Any]) -> Iterator[SubmitTask]:
             yield from (SubmitTask(*fields[: len(SubmitTask._fields)]) for fields in items)
 
 
-def replace_lost_payloads(records: Records, substitutes: Substitutes) -> None:
+def replace_lost_payloads(records: StoredState, substitutes: Substitutes) -> None:
     """Stores a substitute for each payload that is missing."""
     for task in tasks_outside_pages(records):
         _fill_own_record(records, task, substitutes)
@@ -75,7 +75,7 @@ def replace_lost_payloads(records: Records, substitutes: Substitutes) -> None:
         _fill_page(records, Page.decode(keys.from_u64(key[1:]), record), substitutes)
 
 
-def _fill_own_record(records: Records, task: Task, substitutes: Substitutes) -> None:
+def _fill_own_record(records: StoredState, task: Task, substitutes: Substitutes) -> None:
     if not has_payload_record(task):
         return
     record = records.get(keys.PAYLOAD + task.id)
@@ -84,7 +84,7 @@ def _fill_own_record(records: Records, task: Task, substitutes: Substitutes) -> 
         records.put(keys.PAYLOAD + task.id, pack_raw(substitutes.payload_for(task)))
 
 
-def _fill_page(records: Records, page: Page, substitutes: Substitutes) -> None:
+def _fill_page(records: StoredState, page: Page, substitutes: Substitutes) -> None:
     if not page.unfinished_count:
         return
     record = records.get(payloads_key(page.number))

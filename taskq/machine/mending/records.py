@@ -10,7 +10,7 @@ from taskq.machine.store.pages.locators import POINTER
 from taskq.machine.store.task import Task
 
 
-class Records(Protocol):
+class StoredState(Protocol):
     """A stored state that no machine is using."""
 
     def get(self, key: bytes) -> bytes | None:
@@ -46,14 +46,14 @@ class Losses:
         self.casualties[task.id] = Casualty(task.id, task.queue, task.name, fate)
 
 
-def delete_all(records: Records, *prefixes: bytes) -> None:
+def delete_all(records: StoredState, *prefixes: bytes) -> None:
     """Deletes the keys that have one of these prefixes."""
     for prefix in prefixes:
         for key, _ in records.iterate(prefix):
             records.put(key, None)
 
 
-def tasks_outside_pages(records: Records) -> Iterator[Task]:
+def tasks_outside_pages(records: StoredState) -> Iterator[Task]:
     """Yields the tasks that have a head, or are in a bundle."""
     for key, record in records.iterate(keys.TASK):
         if record[0] != POINTER:

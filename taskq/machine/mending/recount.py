@@ -12,7 +12,7 @@ from taskq.machine.live.moves import make_ready, move
 from taskq.machine.live.state import State, load_level
 from taskq.machine.mending.flow_control import recount_flow
 from taskq.machine.mending.other_features import recount_other_features
-from taskq.machine.mending.records import Losses, Records, delete_all, tasks_outside_pages
+from taskq.machine.mending.records import Losses, StoredState, delete_all, tasks_outside_pages
 from taskq.machine.mending.survivors import gather_survivors, load_head
 from taskq.machine.mending.workflows import recount_workflows
 from taskq.machine.records import keys
@@ -72,7 +72,7 @@ class Moment(NamedTuple):
     wall: int = 0
 
 
-def strip(records: Records, moment: Moment, losses: Losses) -> list[bytes]:
+def strip(records: StoredState, moment: Moment, losses: Losses) -> list[bytes]:
     """Deletes everything that `enter` adds, and returns the ids of the tasks to enter."""
     gather_survivors(records, losses)
     delete_all(records, *_DERIVED)
@@ -91,7 +91,7 @@ def strip(records: Records, moment: Moment, losses: Losses) -> list[bytes]:
     return ids
 
 
-def _reset_clocks(records: Records, moment: Moment) -> int:
+def _reset_clocks(records: StoredState, moment: Moment) -> int:
     """Rewrites the clocks and the feature level, and returns the cluster time."""
     record = records.get(keys.CLOCKS)
     elapsed, wall, sequence, token = (0, 0, 0, 0) if record is None else unpack(record)[:4]
@@ -109,7 +109,7 @@ def _reset_clocks(records: Records, moment: Moment) -> int:
     return int(elapsed)
 
 
-def _reset_queues(records: Records, losses: Losses) -> None:
+def _reset_queues(records: StoredState, losses: Losses) -> None:
     """Keeps only the settings of each queue (see `Queue.encode`), and adds the missing queues."""
     no_tasks = ([0] * 7, keys.FIRST_PLACE, 0, 0)
     for key, record in records.iterate(keys.QUEUE):
@@ -122,7 +122,7 @@ def _reset_queues(records: Records, losses: Losses) -> None:
             losses.notes.append(f"the settings of the queue {name}, and whether it was paused")
 
 
-def _reset_counters(records: Records) -> None:
+def _reset_counters(records: StoredState) -> None:
     """Keeps only the cumulative counts (see `Counters.save`). `enter` counts each submit again."""
     counters = Counters(records.get(keys.COUNTERS))
     counters.submitted = counters.removed
@@ -131,7 +131,7 @@ def _reset_counters(records: Records) -> None:
     records.put(keys.COUNTERS, pack(Counters(None).states, *durations, 0, 0, 0, totals))
 
 
-def _renew_forgotten_ids(records: Records, elapsed: int) -> None:
+def _renew_forgotten_ids(records: StoredState, elapsed: int) -> None:
     """Remembers each surviving id of a removed task for one more deduplication window."""
     until = elapsed + load_settings(records.get(keys.SETTINGS)).dedup_window_ms
     expiry = keys.FORGET_DUE + keys.u64(min(until, SPARED))

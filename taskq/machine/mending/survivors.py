@@ -9,7 +9,13 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from taskq.limits import ATTEMPT_HISTORY_MAX
-from taskq.machine.mending.records import Casualty, Losses, Records, delete_all, tasks_outside_pages
+from taskq.machine.mending.records import (
+    Casualty,
+    Losses,
+    StoredState,
+    delete_all,
+    tasks_outside_pages,
+)
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE, split_ids
 from taskq.machine.records.record import pack, pack_raw, unpack
@@ -40,7 +46,7 @@ class _Mentions(NamedTuple):
     running: dict[bytes, bool]  # whether a cancellation was requested
 
 
-def gather_survivors(records: Records, losses: Losses) -> None:
+def gather_survivors(records: StoredState, losses: Losses) -> None:
     """Leaves each surviving task with a head and its own records, and deletes those of others.
 
     No payload may be missing. Afterwards there are no pages, bundles or leases.
@@ -63,18 +69,18 @@ def gather_survivors(records: Records, losses: Losses) -> None:
     _match_own_records(records, losses)
 
 
-def load_head(records: Records, task_id: bytes) -> Task | None:
+def load_head(records: StoredState, task_id: bytes) -> Task | None:
     """Returns a task after `gather_survivors`, or None."""
     record = records.get(keys.TASK + task_id)
     return None if record is None else Task.decode(task_id, record)
 
 
-def save_head(records: Records, task: Task) -> None:
+def save_head(records: StoredState, task: Task) -> None:
     """Writes a task's head."""
     records.put(keys.TASK + task.id, task.encode())
 
 
-def _mentions(records: Records) -> _Mentions:
+def _mentions(records: StoredState) -> _Mentions:
     """Reads the indexes and the leases, and deletes the pointers to rows."""
     mentions = _Mentions({}, set(), {})
     mentions.queues.update(dict.fromkeys(_ids_without_queue(records), ""))
@@ -93,7 +99,7 @@ def _mentions(records: Records) -> _Mentions:
     return mentions
 
 
-def _ids_without_queue(records: Records) -> Iterator[bytes]:
+def _ids_without_queue(records: StoredState) -> Iterator[bytes]:
     for key, record in records.iterate(keys.TASK):
         if record[0] == POINTER:
             records.put(key, None)
@@ -106,7 +112,7 @@ def _ids_without_queue(records: Records) -> Iterator[bytes]:
         yield key[-ID_SIZE:]
 
 
-def _unpack_pages(records: Records, mentions: _Mentions) -> None:
+def _unpack_pages(records: StoredState, mentions: _Mentions) -> None:
     for key, record in records.iterate(keys.PAGE):
         page = Page.decode(keys.from_u64(key[1:]), record)
         payloads = decode_payloads(records.get(payloads_key(page.number)) or pack([]))
@@ -124,14 +130,14 @@ def _unpack_pages(records: Records, mentions: _Mentions) -> None:
             save_head(records, task)
 
 
-def _store_payload(records: Records, task: Task, payload: bytes) -> None:
+def _store_payload(records: StoredState, task: Task, payload: bytes) -> None:
     if len(payload) > CONTENT_SIZE_IN_HEAD:
         records.put(keys.PAYLOAD + task.id, pack_raw(payload))
     else:
         task.content = payload
 
 
-def _matches_counts(records: Records, losses: Losses) -> bool:
+def _matches_counts(records: StoredState, losses: Losses) -> bool:
     """Returns whether each state has as many tasks as the stored counters say."""
     record = records.get(keys.COUNTERS)
     counted = Counters(record).states
@@ -161,7 +167,7 @@ def _judge(task: Task, mentions: _Mentions, losses: Losses, *, is_all_there: boo
         losses.doubtful[task.id] = INTERRUPTED_REASON
 
 
-def _match_own_records(records: Records, losses: Losses) -> None:
+def _match_own_records(records: StoredState, losses: Losses) -> None:
     """Makes the heads agree with the records of results, payloads and attempts."""
     history_sizes: Counter[bytes] = Counter()
     for task in tasks_outside_pages(records):

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from taskq.machine.live.state import State
-from taskq.machine.mending.records import Losses, Records, delete_all, tasks_outside_pages
+from taskq.machine.mending.records import Losses, StoredState, delete_all, tasks_outside_pages
 from taskq.machine.mending.survivors import load_head, save_head
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -41,7 +41,7 @@ STEPS_LOST_REASON: Final = (
 CHILD_LOST_ERROR: Final = "the task was lost to damage on the disk (taskq repair)"
 
 
-def recount_workflows(records: Records, losses: Losses) -> None:
+def recount_workflows(records: StoredState, losses: Losses) -> None:
     """Rebuilds the deadlines and sizes of workflows. Entering a task adds its other counts."""
     stored = records.get(keys.STEP_COUNTS)
     counts = StepCounts(None)
@@ -62,14 +62,14 @@ def recount_workflows(records: Records, losses: Losses) -> None:
         records.put(keys.STEP_COUNTS, pack(counts.present, totals, counts.lows))
 
 
-def _workflow_ids(records: Records) -> list[bytes]:
+def _workflow_ids(records: StoredState) -> list[bytes]:
     ids = {task.id for task in tasks_outside_pages(records) if task.steps}
     for family in (HEAD, STEP):
         ids.update(key[1 : 1 + ID_SIZE] for key, _ in records.iterate(family))
     return sorted(ids)
 
 
-def _complete_head(records: Records, task_id: bytes, task: Task | None) -> StepsHead | None:
+def _complete_head(records: StoredState, task_id: bytes, task: Task | None) -> StepsHead | None:
     """Returns the head of a workflow's steps, or None if its records do not match."""
     record = records.get(HEAD + task_id)
     if record is None:
@@ -86,7 +86,7 @@ def _complete_head(records: Records, task_id: bytes, task: Task | None) -> Steps
     return head if tally.is_balanced else None
 
 
-def _deadline_keys(records: Records, head: StepsHead) -> Iterator[bytes]:
+def _deadline_keys(records: StoredState, head: StepsHead) -> Iterator[bytes]:
     if head.has_chore or head.phase == ERASED:
         yield (CHORE if head.has_chore else ERASURE) + keys.u64(0) + head.id
     if head.check_due:
@@ -97,7 +97,7 @@ def _deadline_keys(records: Records, head: StepsHead) -> Iterator[bytes]:
             yield TIMERS[step.due_clock] + keys.u64(step.due_ms) + timer_key_suffix(head.id, step)
 
 
-def _drop_steps(records: Records, task_id: bytes, task: Task | None, losses: Losses) -> None:
+def _drop_steps(records: StoredState, task_id: bytes, task: Task | None, losses: Losses) -> None:
     delete_all(records, HEAD + task_id, STEP + task_id)
     if task is None:
         return
@@ -107,7 +107,7 @@ def _drop_steps(records: Records, task_id: bytes, task: Task | None, losses: Los
     save_head(records, task)
 
 
-def take_waiting_parents(records: Records) -> list[bytes]:
+def take_waiting_parents(records: StoredState) -> list[bytes]:
     """Deletes the lists of parents that wait for room. Returns ids that include theirs."""
     ids = [key[-ID_SIZE:] for key, _ in records.iterate(ROOM)]
     delete_all(records, ROOM, LOOK)
@@ -122,7 +122,7 @@ def resume(state: State, task_id: bytes) -> None:
         wake(state, head)
 
 
-def parent_ids(records: Records) -> list[bytes]:
+def parent_ids(records: StoredState) -> list[bytes]:
     """Returns the ids of the workflows that wait for children."""
     heads = (pair for pair in records.iterate(HEAD) if len(pair[0]) == len(HEAD) + ID_SIZE)
     return [key[1:] for key, record in heads if StepsHead.decode(key[1:], record).open_children]

@@ -18,7 +18,7 @@ from tests.integration.storage.damaged_broker import (
     with_early_pages,
 )
 
-SAMPLE_SEED = 14
+SAMPLE_SEED = 15  # its state has pages, workflows, maps, limits, unique keys and output
 
 
 @pytest.fixture(scope="module", autouse=True)
