@@ -289,21 +289,21 @@ class Keeper:
             self._damage.defer(error)
             self._rereader.follow(error)
 
-    def look(self, now: float) -> None:
+    def look(self) -> None:
         """Checks on the bad read that this member runs with, if there is one.
 
-        Called twice a second, with the loop's time.
+        Called twice a second.
         """
         core = self.core
         if self._damage.error is None or core is None or not self._is_running(core):
             return
         if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._look_again(core, now))
+            self._looking = asyncio.create_task(self._look_again(core))
 
     def _is_running(self, core: Core) -> bool:
         return not core.driver.stopped and self._reopening is None and not self._stopping
 
-    async def _look_again(self, core: Core, now: float) -> None:
+    async def _look_again(self, core: Core) -> None:
         """Repeats the bad read, and gives up its data if the other members can do without it.
 
         Until then, a leader tries to transfer its leadership. Unreadable data is given up in two
@@ -322,7 +322,7 @@ class Keeper:
         elif isinstance(error, DataDamaged) and not self._is_needed(error):
             core.driver.fail(error)  # leads to `failed`, which sets the data aside
         elif isinstance(error, DataDamaged) or not self.membership.others_suffice():
-            self._damage.hand_over_if_due(core, now)
+            self._damage.mark(core)
         elif core.raft.applies:
             core.driver.fail(error)
         elif verdict := self._rereader.verdict():

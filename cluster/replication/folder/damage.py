@@ -36,7 +36,7 @@ class DeferredDamage:
         self.error = error
         self.reads_state = False
 
-    def hand_over_if_due(self, core: Core, _now: float) -> None:
+    def mark(self, core: Core) -> None:
         """Ranks this node as damaged, so that it hands over if it leads."""
         self._marked_core = core
         core.set_damaged(True)

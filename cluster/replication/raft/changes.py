@@ -320,7 +320,7 @@ class Changes:
             # Transfer leadership first, which interrupts the cluster only briefly. The next leader
             # removes this node when the client repeats the request.
             done = partial(self._handed_over, raft.term)
-            self._transfer.begin("", leading, now, done)  # "" selects the most up-to-date member
+            self._transfer.begin("", leading, now, done)  # "" selects the fittest member
         else:
             if change.grace_ms:
                 self.graces[node_id] = now + change.grace_ms / 1000

@@ -274,6 +274,8 @@ def all_switches():
         for name, value in vars(levels).items()
         if isinstance(value, int) and not name.startswith("LEVEL_")
     }
+    # This one decides what a leader proposes, not what an entry does. See `test_named_disks.py`.
+    switches.remove("NAMED_DISKS")
     for path in (ROOT / "taskq/machine").rglob("*.py"):
         source = path.read_text("utf-8")
         switches.update(re.findall(r"\.(?:runs|lacks)\(\s*\w+\.([A-Z]\w+)", source))
