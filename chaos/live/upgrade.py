@@ -6,6 +6,9 @@ One version is this source tree. The other is a folder with the previous release
 version. A worker and a client of the earlier version run throughout, and must finish a workflow
 after each restart. At the end, the history is checked, and the states on all disks must be equal.
 
+The level is raised under the same load, and every member must then run at it. The earlier version
+must refuse to start from then on.
+
 The cluster may begin below the floor. The first new leader then raises it, and the loads of
 `order_load` and `option_load` begin after the first round.
 """
@@ -18,6 +21,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,12 +32,14 @@ import click
 from chaos.history import History
 from chaos.live.alike import differences, stored_rows
 from chaos.live.backlog_load import BacklogLoad
-from chaos.live.cluster import LiveCluster
+from chaos.live.cluster import LOOK_SECS, LiveCluster
 from chaos.live.earlier_load import EarlierLoad
 from chaos.live.ending import finish
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.gaps import longest_gap
 from chaos.live.load import Load
+from chaos.live.nemesis import WHOLE_SECS
+from chaos.live.old_disk_faults import OldDisk
 from chaos.live.order_load import OrderLoad
 from chaos.live.probe import Probe
 from chaos.live.readout import read_out
@@ -90,8 +96,11 @@ class Run:
     - `new_call`: a line of Python that needs the later level, if there is one.
     - `rounds`: how often the nodes are rolled forward and back, before they stay upgraded.
     - `has_backlog`: whether `backlog_load.py` runs too.
+    - `has_old_disk`: whether a member gets an empty disk before the level is raised, and its old
+      disk afterwards. The old disk must then count as lost.
     - `seen`: for each stage, the members' versions, the level, and the highest possible level.
     - `rolls`: when each restart began, and when the cluster was whole again.
+    - `raising`: when the raise of the level began, and when all members had the new level.
     - `acks`: the times of the probe's acknowledgements.
     - `features`: what has occurred in the loads.
     """
@@ -103,12 +112,14 @@ class Run:
     new_call: str = ""
     rounds: int = 1
     has_backlog: bool = False
+    has_old_disk: bool = False
     seed: int = 6
     history: History = field(default_factory=History)
     seen: list[tuple[str, dict[str, str], int, int]] = field(default_factory=list)
     resumed: list[tuple[str, str]] = field(default_factory=list)
     marked: list[tuple[str, str]] = field(default_factory=list)
     rolls: list[tuple[float, float]] = field(default_factory=list)
+    raising: tuple[float, float] = (0.0, 0.0)
     acks: list[float] = field(default_factory=list)
     features: Counter[str] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
@@ -220,31 +231,68 @@ class _Rolling:
             await self._look("all old again")
             await self._roll_all(run.later)
             await self._look("all new again")
-        run.raised = await self._ask(UpgradeCluster())
-        await self._look("raised")
+        old_disk = OldDisk(self._cluster, others[-1])
+        if run.has_old_disk:
+            await self._roll(others[-1], run.later, old_disk.take_out)
+        await self._raise()
+        if run.has_old_disk:
+            await self._roll(others[-1], run.later, old_disk.put_back)
+            await old_disk.check_refilled()
         if run.raised.level > run.raised.before:
             await self._start_old(others[0])
             await self._roll(others[0], run.later)
             if run.has_backlog:  # Each node must open what it has stored at the new level.
                 await self._roll_all(run.later)
             await self._look("after")
+            await self._check_level("after the restarts")
+
+    async def _raise(self) -> None:
+        """Raises the level as far as the later version can, as `taskq cluster upgrade` does."""
+        run = self._run
+        before = await self._cluster.leader_status()
+        began = time.monotonic()
+        run.raised = await self._ask(UpgradeCluster())
+        if run.raised.before != before.level or run.raised.level != before.level_possible:
+            wanted = f"from {before.level} to {before.level_possible}"
+            run.violations.append(f"level: wanted {wanted}, but got {run.raised}")
+        await self._check_level("after the raise")
+        run.raising = (began, time.monotonic())
+        await self._earlier_load.progress()
+        await self._look("raised")
+
+    async def _check_level(self, when: str) -> None:
+        """Reports each member that does not reach the raised level."""
+        deadline = time.monotonic() + START_SECS
+        for name in self._cluster.nodes:
+            while (level := await self._level_of(name)) != self._run.raised.level:
+                if time.monotonic() > deadline:
+                    self._run.violations.append(f"level: {name} is at level {level} {when}")
+                    break
+                await asyncio.sleep(LOOK_SECS)
+
+    async def _level_of(self, name: str) -> int | None:
+        status = await self._cluster.status(name)
+        return None if status is None else status.level
 
     async def _roll_all(self, version: Path | None) -> None:
         for name in self._cluster.nodes:
             await self._roll(name, version)
 
-    async def _roll(self, name: str, version: Path | None) -> None:
-        """Stops the node, and starts it with this version."""
+    async def _roll(
+        self, name: str, version: Path | None, meanwhile: Callable[[], None] = lambda: None
+    ) -> None:
+        """Stops the node, calls `meanwhile`, and starts the node with this version."""
         node = self._cluster.nodes[name]
         started = time.monotonic()
         if node.running:
             await asyncio.to_thread(node.terminate)
             assert node.returncode == 0, node.log_tail()
+        await asyncio.to_thread(meanwhile)
         if volumes_in(node.folder):
             self._run.features["restarts with volumes"] += 1
         node.environment = environment(version)
         node.spawn()
-        await self._cluster.whole()
+        await self._cluster.whole(timeout_secs=WHOLE_SECS)
         self._run.rolls.append((started, time.monotonic()))
         await self._earlier_load.progress()
 
@@ -314,6 +362,11 @@ def summary(run: Run) -> dict[str, Any]:
         "rolls": len(run.rolls),
         "roll_secs": [round(secs[len(secs) // 2], 1), round(secs[-1], 1)],
         "gap_secs": [round(gaps[len(gaps) // 2], 3), round(gaps[-1], 3)],
+        "raised": {
+            "from": run.raised.before,
+            "to": run.raised.level,
+            "gap_secs": round(longest_gap(run.acks, *run.raising), 3),
+        },
         "calls": len(run.history.calls),
         "unknown": outcomes["unknown"],
         "tasks": sum(run.history.final.states.values()) if run.history.final else 0,
@@ -335,7 +388,10 @@ def summary(run: Run) -> dict[str, Any]:
 @click.option("--rounds", default=3, show_default=True, help="How often it is rolled to and fro.")
 @click.option("--keep/--no-keep", default=True, help="Append to chaos/results/upgrade.jsonl.")
 def main(level: int | None, rounds: int, keep: bool) -> None:
-    """Roll the previous release to this version and back. Exit code 1: a broken promise."""
+    """Roll the previous release to this version and back, and then raise the feature level.
+
+    Exit code 1: a broken promise.
+    """
     home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
     try:
         earlier = PREVIOUS.unpack(home / "previous")
@@ -343,7 +399,7 @@ def main(level: int | None, rounds: int, keep: bool) -> None:
     except NoHistory as error:
         home.rmdir()
         raise click.ClickException(str(error)) from error
-    run = Run(home, earlier, founder=founder, rounds=rounds, has_backlog=True)
+    run = Run(home, earlier, founder=founder, rounds=rounds, has_backlog=True, has_old_disk=True)
     gc.disable()  # a full collection of the history would stop the probe for 0.1 s
     asyncio.run(run_upgrade(run))
     start = f"{PREVIOUS.version} at level {level}" if level else PREVIOUS.version

@@ -50,6 +50,7 @@ def test_a_cluster_rolls_forward_back_and_forward(tmp_path: Path) -> None:
         ("all new again", ALL_NEW, level, LEVEL_MAX),
         ("raised", ALL_NEW, LEVEL_MAX, LEVEL_MAX),
     ]
+    assert run.raised == Upgraded(level, LEVEL_MAX)
     (refusal,) = run.refusals
     assert f"n2 is taskq {PREVIOUS.version}" in refusal
     assert run.features["restarts with volumes"] > 0
