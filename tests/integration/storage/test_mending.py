@@ -251,6 +251,29 @@ def test_submits_and_completions_after_a_hole_in_the_log_are_kept(broker):
     assert broker.task(3).state == READY
 
 
+def test_a_state_that_ends_before_the_log_begins_gets_the_later_entries(broker, tmp_path):
+    broker.submit(1)
+    older_state = damage.clone(broker.path / "state", tmp_path / "older")
+    broker.submit(2)
+    broker.shorten_log()
+    broker.submit(3)
+    shutil.rmtree(broker.path / "state")
+    older_state.rename(broker.path / "state")
+
+    assert repair(broker.path, accept).examination.lost == [(4, 4)]
+    assert [task.payload for task in broker.claim(3)] == [payload_of(1), payload_of(3)]
+
+
+def test_a_missing_state_keeps_the_tasks_in_the_log(broker):
+    broker.submit(1)
+    broker.shorten_log()
+    broker.submit(2)
+    shutil.rmtree(broker.path / "state")
+
+    assert repair(broker.path, accept).examination.lost == [(2, 3)]
+    assert [task.payload for task in broker.claim(2)] == [payload_of(2)]
+
+
 def test_a_lost_index_loses_no_task_and_keeps_the_order(broker):
     broker.submit(3, 1, 2)
     broker.shorten_log()
@@ -383,6 +406,13 @@ def test_the_state_of_a_member_is_mended_only_by_a_recovery(member):
     done = run_command("cluster", "recover", "--data-dir", member.path, "--accept-loss", "--yes")
     assert done.exit_code == 0
     assert shown(id_of(2)) in done.stdout
+    assert repair(member.path, accept).healthy
+
+
+def test_a_member_that_has_lost_its_log_too_is_recovered(member):
+    shutil.rmtree(member.path / "log")
+    done = run_command("cluster", "recover", "--data-dir", member.path, "--accept-loss", "--yes")
+    assert done.exit_code == 0
     assert repair(member.path, accept).healthy
 
 
