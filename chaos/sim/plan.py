@@ -59,7 +59,7 @@ WEIGHTS = {
     "late answers": 1,
     "lone copies": 1,
     "lone copies damaged": 1,
-    "forgetful majority": 1,
+    "forgetful majority": 2,
     "rush": 1,
     "learner": 1,
     "leaving": 1,
