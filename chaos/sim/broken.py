@@ -197,8 +197,14 @@ def _formed_before_sync(stack: ExitStack) -> None:
 # --- what is forgotten (A8, A9) -------------------------------------------------------------------
 
 
+def _name_no_disks(stack: ExitStack) -> None:
+    """Leaves the flag as the only guard against a lost disk, as it is at feature level 6."""
+    _put(stack, Raft, "must_name", lambda *_: False)
+
+
 @build("vote with an empty disk", "A8", amnesia=1, nodes=3)
 def _vote_with_empty_disk(stack: ExitStack) -> None:
+    _name_no_disks(stack)
     _put(stack, Membership, "listed", property(lambda self: True))
 
 
@@ -219,6 +225,7 @@ def _flag_forgotten(stack: ExitStack) -> None:
         if log.batch_number > 1:
             _adopt(log, flags=flags)
 
+    _name_no_disks(stack)
     _opened(stack, forget)
 
 

@@ -197,7 +197,7 @@ class Process:
         return (
             f"term {raft.term} applied {raft.applied_index} commit {raft.commit_index}"
             f" log {core.log.first_index}-{core.log.last_index} flags {core.log.flags}"
-            f" leader {self.replica.leader!r}"
+            f" loss {raft.loss} leader {self.replica.leader!r}"
         )
 
     @property

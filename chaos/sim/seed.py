@@ -250,8 +250,8 @@ class Run:
             raise Violation(f"P5: all clocks are right, and the log's wall time is off by {off} s")
 
     def _is_quiet(self) -> bool:
-        """All nodes serve, are where the oracle is, bear no flag, owe no answer, and nothing waits
-        for time."""
+        """All nodes serve, are where the oracle is, bear no flag, may vote, owe no answer, and
+        nothing waits for time."""
         if self.operator is not None and not self.operator.done:
             return False
         index, leaders = self.checks.oracle.index, 0
@@ -259,6 +259,8 @@ class Run:
             process = machine.process
             core = None if process is None else process.core
             if process is None or core is None or not process.serving or loss_in(core.log.flags):
+                return False
+            if core.raft.loss:
                 return False
             if core.raft.applied_index != index or core.raft.commit_index != index:
                 return False
