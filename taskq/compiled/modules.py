@@ -40,7 +40,7 @@ _PACKAGES = {
         " outbox progress transfer"
     ),
     "cluster.replication.rounds": (
-        "backpressure leadership proposals short_rounds submit_queue timer"
+        "backpressure congestion leadership proposals short_rounds submit_queue timer"
     ),
     "cluster.replication.state": "newest_id overlay packing random_ids",
     "cluster.server.connections": (

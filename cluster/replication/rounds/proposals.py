@@ -212,8 +212,11 @@ class Proposals:
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
             del self._unapplied[index]
-            self._commit_secs = self._loop.time() - proposed_at
+            applied_at = self._loop.time()
+            self._commit_secs = applied_at - proposed_at
             self.unapplied_bytes -= size
+            leased_count = self._applier.machine.state.counters.by_state.leased
+            self._submits.note_commit(proposed_at, applied_at, leased_count)
             self._submits.end(batch)
             reply = self._applier.machine.small_reply
             answered_count = 0

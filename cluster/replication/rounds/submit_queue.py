@@ -5,9 +5,10 @@ the producers would take nearly all of the cluster's time, and the backlog would
 it should shrink. Submits therefore wait here, where the workers' commands pass them:
 
 - The log holds only a *window* of unapplied submits. That bounds the wait of any other command.
-- The leader is *pressed* while there is a backlog, and many tasks of workers wait for an answer. A
-  submit then also needs *credit*, which the workers' commands earn: one task for every two that
-  are claimed and ended. So the backlog shrinks, and the cluster regains its full speed.
+- The leader is *pressed* while there is a backlog, and the workers stand in a queue (`Congestion`).
+  The window is then small, and a submit also needs *credit*, which the workers' commands earn: one
+  task for every two that are claimed and ended. So the backlog shrinks, and the cluster regains its
+  full speed.
 
 Producers cannot starve. Either the workers' commands earn credit, or the leader is not pressed.
 
@@ -18,9 +19,9 @@ wait, because its outcomes would have to wait behind them. They use neither wind
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from math import inf
 from typing import Any, Final
 
+from cluster.replication.rounds.congestion import STANDING_SECS, Congestion
 from cluster.replication.state.packing import Proposal, is_single, size_of
 from taskq.commands import Heartbeat, SubmitTask, SubmitTasks
 from taskq.limits import BATCH_COUNT_MAX, ENTRY_WEIGHT, SIZE_PER_WEIGHT
@@ -34,12 +35,9 @@ PRESSED_WINDOW: Final = ENTRY_WEIGHT // 2
 # Waiting tasks of this weight, with their bytes, are a backlog. With less, the workers will soon
 # need the submits.
 BACKLOG_WEIGHT: Final = 10_000
-# The leader is pressed while the workers' unanswered commands have this weight, and for a moment
-# afterwards, in which the workers send their next commands.
+# The workers' unanswered commands need this weight to count as a queue. Fewer workers would gain
+# less than the producers would lose.
 PRESSING_WEIGHT: Final = 32
-PRESSED_SECS: Final = 0.01
-# The window stays small for this long, because the workers may only have been held up.
-EASING_SECS: Final = 0.1
 # The credit that a submitted task costs. A claim earns 1 for each task, and so does an outcome.
 SUBMIT_COST: Final = 4
 # The bound of both credit and debt: the cost of the largest batch.
@@ -48,7 +46,7 @@ CREDIT_MAX: Final = BATCH_COUNT_MAX * SUBMIT_COST
 PASSING_SHARE: Final = 4
 PASSING_CREDIT_MAX: Final = 64 * SUBMIT_COST
 
-_TIMER_SECS_MIN: Final = 0.001  # the resolution of the event loop's timers
+_RECHECK_SECS: Final = 0.01  # how often waiting submits are looked at, apart from commits
 _SUBMITS: Final = frozenset({SubmitTask, SubmitTasks, Enqueue})
 _WORK: Final = frozenset({row.shape for row in MESSAGES.values() if row.role is Role.WORKER})
 
@@ -70,7 +68,7 @@ class SubmitQueue:
         self._submit_weight = 0  # the part of the window that is in use
         self._exempt_ids: set[int] = set()  # the ids of the unanswered submits outside the window
         self._work_weight = 0  # the weight of the workers' unanswered commands
-        self._pressed_at = -inf  # when the workers last had `PRESSING_WEIGHT` unanswered
+        self._congestion = Congestion()
         self._credit = 0  # negative after submits that cost more than there was
         self._passing_credit = PASSING_CREDIT_MAX
         self._timer: asyncio.TimerHandle | None = None
@@ -120,6 +118,17 @@ class SubmitQueue:
             taken.append(proposal)
         return taken
 
+    def note_commit(self, proposed_at: float, applied_at: float, leased_count: int) -> None:
+        """Records an entry's commit, and how many tasks workers hold. Call it before `end`."""
+        # Workers that mostly run their tasks are not limited by the cluster.
+        is_work_light = self._work_weight < max(leased_count // 2, PRESSING_WEIGHT)
+        # But long tasks must not hide a crowd of other workers, whose tasks are short.
+        do_workers_wait = not is_work_light or self._work_weight >= PRESSED_WINDOW
+        is_load_light = is_work_light and self._submit_weight < PRESSED_WINDOW
+        self._congestion.note(
+            proposed_at, applied_at, is_load_light=is_load_light, do_workers_wait=do_workers_wait
+        )
+
     def end(self, proposals: list[Proposal]) -> None:
         """Records that proposals which have proceeded are answered."""
         submit_weight = 0
@@ -131,8 +140,6 @@ class SubmitQueue:
                 submit_weight += _weight_with_size(command, tag)
             elif type(command) in _WORK:
                 work_weight += weigh(command)
-        if self._work_weight >= PRESSING_WEIGHT:
-            self._pressed_at = self._loop.time()
         self._submit_weight -= submit_weight
         self._work_weight -= work_weight
         self._credit = min(self._credit + work_weight, CREDIT_MAX)
@@ -151,25 +158,19 @@ class SubmitQueue:
         """Returns whether the next submit may proceed."""
         if self._credit > 0 and self._submit_weight < PRESSED_WINDOW:
             return True
-        calm_secs = self._calm_secs()
-        if calm_secs < PRESSED_SECS:
-            return False
-        return self._submit_weight < (PRESSED_WINDOW if calm_secs < EASING_SECS else WINDOW)
-
-    def _calm_secs(self) -> float:
-        """Returns how long ago many tasks of workers last waited. Without a backlog, it is inf."""
-        if self._backlog_weight() < BACKLOG_WEIGHT:
-            return inf
-        if self._work_weight >= PRESSING_WEIGHT:
-            return 0.0
-        return self._loop.time() - self._pressed_at
+        # While workers wait, only the next commit can tell whether the time has been calm.
+        is_undecided = self._work_weight >= PRESSING_WEIGHT
+        now = self._congestion.applied_at if is_undecided else self._loop.time()
+        calm_secs = now - self._congestion.ends_at
+        if calm_secs >= STANDING_SECS or self._backlog_weight() < BACKLOG_WEIGHT:
+            return self._submit_weight < WINDOW
+        # While a queue builds up or fades, a whole window of submits would make it stand.
+        return calm_secs >= 0 and self._submit_weight < PRESSED_WINDOW
 
     def _set_timer(self) -> None:
         """Makes sure that the waiting submits proceed if the workers send nothing more."""
         if self._timer is None:
-            secs = self._pressed_at + PRESSED_SECS - self._loop.time()
-            secs = max(secs, _TIMER_SECS_MIN) if secs > 0 else PRESSED_SECS
-            self._timer = self._loop.call_later(secs, self._on_timer)
+            self._timer = self._loop.call_later(_RECHECK_SECS, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None

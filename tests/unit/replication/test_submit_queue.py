@@ -5,12 +5,8 @@ from typing import NamedTuple
 
 import pytest
 
-from cluster.replication.rounds.submit_queue import (
-    BACKLOG_WEIGHT,
-    PRESSED_SECS,
-    WINDOW,
-    SubmitQueue,
-)
+from cluster.replication.rounds.congestion import STANDING_SECS
+from cluster.replication.rounds.submit_queue import BACKLOG_WEIGHT, WINDOW, SubmitQueue
 from taskq.commands import Ack, CancelTask, ClaimTask, Heartbeat, SubmitTask, SubmitTasks
 from taskq.errors import Refusal
 from taskq.limits import MIB
@@ -20,6 +16,9 @@ from tests.unit.replication.rig import Loop
 ID = bytes(16)
 SINGLE = SubmitTask(ID, "q")
 CLAIM = ClaimTask(ID, 1, 1, ["q"], max_tasks=40)
+# How long a commit takes when the cluster has nothing else to do, and when it is overloaded.
+QUICK_SECS = 0.001
+SLOW_SECS = 0.009
 
 
 def batch(task_count: int) -> SubmitTasks:
@@ -68,8 +67,11 @@ class Leader:
         for _ in range(request_count):
             self.propose(command, sink)
 
-    def apply(self, secs: float = 0.002) -> None:
+    def apply(self, secs: float = SLOW_SECS) -> None:
+        """Applies the log as one entry, whose commit takes `secs`."""
+        proposed_at = self.loop.now
         self.loop.now += secs
+        self.queue.note_commit(proposed_at, self.loop.now, leased_count=0)
         applied = self.log
         self.log = []
         self.submitted_count += sum(
@@ -87,10 +89,16 @@ class Leader:
             assert self.propose(CLAIM)
             self.apply()
 
+    def press(self) -> None:
+        """Keeps the workers waiting until the leader is pressed."""
+        assert self.propose(CLAIM)
+        self.apply(3 * STANDING_SECS)
+
 
 @pytest.fixture
 def leader():
     made = Leader()
+    made.apply(QUICK_SECS)
     yield made
     made.loop.close()
 
@@ -110,7 +118,7 @@ def test_the_window_counts_bytes_too(leader):
 
 @pytest.mark.parametrize("command", [SINGLE, batch(100), batch(1_000)], ids=["1", "100", "1000"])
 def test_pressed_producers_get_one_task_for_every_two_that_are_completed(leader, command):
-    leader.work(1)
+    leader.press()
     for _ in range(16):
         leader.flood(command, 1_000 // weigh(command), Connection())
     leader.work(500)
@@ -119,6 +127,7 @@ def test_pressed_producers_get_one_task_for_every_two_that_are_completed(leader,
 
 def test_producers_are_not_slowed_down_without_a_backlog(leader):
     leader.backlog_weight = BACKLOG_WEIGHT - 1
+    leader.press()
     leader.flood(batch(1_000), 10)
     leader.work(4)
     assert leader.submitted_count == 10_000
@@ -128,22 +137,22 @@ def test_producers_are_not_slowed_down_by_workers_that_hardly_wait(leader):
     leader.flood(batch(1_000), 10)
     for _ in range(4):
         leader.propose(Ack(ID, 1))
-        leader.apply()
+        leader.apply(3 * STANDING_SECS)
     assert leader.submitted_count == 10_000
 
 
 def test_waiting_submits_proceed_when_the_workers_fall_silent(leader):
-    leader.work(1)
+    leader.press()
     leader.flood(batch(1_000), 2)
     leader.apply()
     assert leader.log == []
-    leader.loop.now += PRESSED_SECS
+    leader.loop.now += STANDING_SECS
     leader.loop.settle()
     assert len(leader.log) == 1
 
 
 def test_an_occasional_single_submit_passes_the_waiting_batches(leader):
-    leader.work(1)
+    leader.press()
     leader.flood(batch(1_000), 10)
     for _ in range(100):
         assert leader.propose(SINGLE)
@@ -151,7 +160,7 @@ def test_an_occasional_single_submit_passes_the_waiting_batches(leader):
 
 
 def test_a_flood_of_single_submits_does_not_starve_a_batch(leader):
-    leader.work(1)
+    leader.press()
     leader.flood(batch(100), 5)
     for _ in range(100):
         leader.flood(SINGLE, 50)
@@ -169,7 +178,7 @@ def test_a_connection_keeps_the_order_of_its_commands(leader):
 
 
 def test_submits_on_the_connection_of_a_worker_do_not_hold_back_its_outcomes(leader):
-    leader.work(1)
+    leader.press()
     leader.flood(batch(WINDOW), 2)
     worker = Connection()
     worker.workers = {ID: None}
@@ -180,7 +189,7 @@ def test_submits_on_the_connection_of_a_worker_do_not_hold_back_its_outcomes(lea
 def test_submits_on_the_connection_of_a_worker_do_not_starve_producers(leader):
     worker = Connection()
     worker.workers = {ID: None}
-    leader.work(1)
+    leader.press()
     leader.flood(batch(100), 5)
     for _ in range(60):
         leader.propose(batch(1_000), worker)
