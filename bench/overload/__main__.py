@@ -7,6 +7,10 @@ turn, the backlog is brought back to its size.
 
 In the burst, producers offer four times the capacity, and afterwards half of it. The rate with a
 short queue is measured before the burst, and again from the moment at which its backlog is gone.
+
+At the end, the cluster has *room*: the backlog is back, but tasks take so long that the workers
+complete only a third of the capacity. Producers offer as much, to the workers' queue and then to
+another. The cluster should accept all of it.
 """
 
 import sys
@@ -24,6 +28,7 @@ from bench.report.record import finish
 from taskq import Client
 
 FACTORS = (0.5, 1.0, 1.5, 2.0, 3.0, 4.0)
+ROOM_FACTOR = 1 / 3
 WARM_UP_SECS = 2.0
 BURST_SECS = 20.0
 SHORT_QUEUE_COUNT = 2_000
@@ -128,6 +133,21 @@ def _burst(board: Board, capacity: float, secs: float) -> dict[str, Any]:
     }
 
 
+def _room(board: Board, backlog: int, capacity: float, secs: float) -> dict[str, int]:
+    """Returns the rates with workers that their tasks limit. It leaves tasks in the other queue."""
+    rate = ROOM_FACTOR * capacity
+    board.paced_rate.value = rate
+    same = _turn(board, backlog, rate, secs)
+    board.is_other_queue.value = True
+    other = _turn(board, backlog, rate, secs)
+    return {
+        "offered": round(rate),
+        "completed": round(min(same.completed, other.completed)),
+        "accepted_same": round(same.accepted),
+        "accepted_other": round(other.accepted),
+    }
+
+
 @click.command(help=__doc__)
 @click.option("--backlog", default=200_000, show_default=True, help="Tasks that wait.")
 @click.option("--batch", default=100, show_default=True, help="Tasks in each request.")
@@ -146,6 +166,7 @@ def main(*, backlog: int, batch: int, size: int, secs: float, rounds: int, keep:
             for factor in FACTORS:
                 turns[factor].append(_turn(board, backlog, factor * capacity, secs))
         burst = _burst(board, capacity, secs)
+        room = _room(board, backlog, capacity, secs)
         with Client(cluster.url) as client:
             expired_count = client.stats().totals["lease_expiries"]
     figures = {
@@ -155,6 +176,7 @@ def main(*, backlog: int, batch: int, size: int, secs: float, rounds: int, keep:
         "capacity": round(capacity),
         "points": [_point(factor, turns[factor]) for factor in FACTORS],
         "burst": burst,
+        "room": room,
         "leases_expired": expired_count,
     }
     print(f"at the highest load: {share_of_best(figures):.2f} of the best", file=sys.stderr)

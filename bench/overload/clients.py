@@ -17,12 +17,15 @@ from taskq.client.worker_session import completed
 from taskq.commands import SubmitTask, SubmitTasks
 
 QUEUE = "overload"
+# No worker takes the tasks of this queue.
+OTHER_QUEUE = "other"
 # A task in this queue runs for the whole benchmark, so only heartbeats keep its lease.
 LONG_QUEUE = "long"
 LEASE_SECS = 5.0
 HEARTBEAT_SECS = 0.5
 WORKER_COUNT = 32
 CLAIM_COUNT = 10
+PACED_CLAIM_COUNT = 32
 CONNECTION_COUNT = 16
 # The tasks that each producer's connection may have unanswered. Beyond that, the producer waits.
 UNANSWERED_COUNT_MAX = 1_000
@@ -44,6 +47,9 @@ class Board:
 
     def __init__(self) -> None:
         self.rate = _context.RawValue("d", 0.0)  # the tasks that producers offer per second
+        self.is_other_queue = _context.RawValue("b", 0)  # whether they submit to `OTHER_QUEUE`
+        # If this is not 0, tasks take so long that the workers complete so many per second.
+        self.paced_rate = _context.RawValue("d", 0.0)
         # If this is not 0, the workers' process submits what is needed to keep so many waiting.
         self.waiting_goal = _context.RawValue("q", 0)
         self.produced = _context.RawValue("q", 0)  # accepted from producers
@@ -103,9 +109,9 @@ class _Producer:
         self._payload = b"p" * shape.payload_size
         self.unanswered_count = 0
 
-    def submit(self) -> None:
+    def submit(self, queue: str = QUEUE) -> None:
         """Sends one request."""
-        tasks = [SubmitTask(new_task_id(), QUEUE, "f", self._payload) for _ in range(self._count)]
+        tasks = [SubmitTask(new_task_id(), queue, "f", self._payload) for _ in range(self._count)]
         self.unanswered_count += self._count
         command = tasks[0] if self._count == 1 else SubmitTasks(tasks)
         self._client.send(command).add_done_callback(self._answered)
@@ -134,13 +140,13 @@ async def _produce(url: str, board: Board, shape: Shape) -> None:
             if producer.unanswered_count >= UNANSWERED_COUNT_MAX:
                 due_count = 0.0
                 break
-            producer.submit()
+            producer.submit(OTHER_QUEUE if board.is_other_queue.value else QUEUE)
             due_count -= shape.batch_count
 
 
 async def _work(url: str, board: Board, shape: Shape) -> None:
     client = AsyncClient(url, timeout=TIMEOUT_SECS)
-    workers = [_complete_tasks(client, board) for _ in range(WORKER_COUNT)]
+    workers = [_complete_tasks(client, board, number) for number in range(WORKER_COUNT)]
     producer = _Producer(client, board.replaced, shape)
     replacing = _replace_tasks(producer, board, shape.batch_count)
     await asyncio.gather(_hold_long_task(client, board), replacing, *workers)
@@ -158,10 +164,17 @@ async def _replace_tasks(producer: _Producer, board: Board, batch_count: int) ->
             producer.submit()
 
 
-async def _complete_tasks(client: AsyncClient, board: Board) -> None:
+async def _complete_tasks(client: AsyncClient, board: Board, number: int) -> None:
     session = client.worker()
     while True:
-        tasks = await session.claim([QUEUE], CLAIM_COUNT, wait=1, lease=LEASE_SECS)
+        rate = board.paced_rate.value
+        count = PACED_CLAIM_COUNT if rate else CLAIM_COUNT
+        # Paced workers end their tasks in turn, at even intervals.
+        interval_secs = count / rate if rate else 0.0
+        cycle_secs = WORKER_COUNT * interval_secs
+        tasks = await session.claim([QUEUE], count, wait=1, lease=LEASE_SECS + cycle_secs)
+        if rate:
+            await asyncio.sleep((number * interval_secs - time.monotonic()) % cycle_secs)
         if tasks:
             await session.complete_many([completed(task) for task in tasks])
             board.completed.value += len(tasks)

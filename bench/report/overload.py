@@ -12,6 +12,8 @@ SHARE_GOAL = 0.8
 # After a burst, the rate counts as back at this share, which allows for the machine's noise.
 RECOVERED_SHARE = 0.9
 RECOVERY_GOAL_SECS = 30.0
+# While the cluster has room, it must accept this share of the offered tasks.
+ROOM_SHARE_GOAL = 0.9
 
 # In pixels: the picture, and the edges of the area inside the axes.
 _WIDTH = 640
@@ -42,7 +44,14 @@ def share_of_best(row: Row) -> float:
 def is_missed(row: Row) -> bool:
     """Returns whether a run has missed one of its goals."""
     has_recovered = row["burst"]["recovery_secs"] is not None
-    return share_of_best(row) < SHARE_GOAL or row["leases_expired"] > 0 or not has_recovered
+    room = row["room"]
+    accepted_rate = min(room["accepted_same"], room["accepted_other"])
+    return (
+        share_of_best(row) < SHARE_GOAL
+        or row["leases_expired"] > 0
+        or not has_recovered
+        or accepted_rate < ROOM_SHARE_GOAL * room["offered"]
+    )
 
 
 def lines(row: Row) -> Iterator[Line]:
@@ -63,6 +72,13 @@ def lines(row: Row) -> Iterator[Line]:
         f"{burst['after']:,}/s within {secs:.0f} s of the backlog's end; {burst['before']:,}/s"
         " before the burst",
     )
+    if room := row.get("room"):
+        yield Line(
+            f"{room['offered']:,}/s are offered, with {row['backlog']:,} tasks waiting for workers"
+            " that their tasks limit",
+            f"{room['accepted_same']:,}/s accepted for the workers' queue, and"
+            f" {room['accepted_other']:,}/s for another; {room['completed']:,}/s completed",
+        )
 
 
 def plot(row: Row) -> str:
