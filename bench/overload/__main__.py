@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import click
 
 from bench.harness.broker import Cluster
-from bench.overload.clients import Board, Shape, running
+from bench.overload.clients import PACED_CLAIM_COUNT, Board, Shape, running
 from bench.report.overload import RECOVERED_SHARE, RECOVERY_GOAL_SECS, is_missed, share_of_best
 from bench.report.record import finish
 from taskq import Client
@@ -34,6 +34,7 @@ BURST_SECS = 20.0
 SHORT_QUEUE_COUNT = 2_000
 WAIT_SECS_MAX = 300.0
 SETTINGS = {
+    "broker.max_batch_claim": PACED_CLAIM_COUNT,
     "broker.queue_depth_threshold": 10_000_000,
     "persistence.retention_max_bytes": "32MiB",
 }
