@@ -6,7 +6,7 @@ slow disk or link makes every commit long. Holding back submits then helps nobod
 What a queue adds is *delay*. The quickest recent commit shows how long one takes without a queue,
 and an entry is *late* once it has taken much longer. That holds whether it waits for the leader's
 loop, a disk, a link or the followers. A single late entry is only a burst. The queue *stands* if
-workers wait for late entries during more than a third of the time.
+workers wait for late entries during more than a fifth of the time.
 """
 
 from math import inf
@@ -18,8 +18,10 @@ LATE_FACTOR: Final = 2
 # After this time, a commit under a light load replaces the quickest one, because a disk or link may
 # have become slower. Under a heavy load, a lasting queue would come to count as normal.
 QUICKEST_KEPT_SECS: Final = 2.0
-# A queue builds up twice as fast as it fades. It stands once it would need this long to fade, and
-# it ends at the latest this long after the last late entry.
+# A queue builds up this many times as fast as it fades.
+GROWTH_FACTOR: Final = 4
+# A queue stands once it would need this long to fade. It ends at the latest this long after the
+# last late entry.
 STANDING_SECS: Final = 0.1
 
 
@@ -50,6 +52,7 @@ class Congestion:
         self.applied_at = applied_at
         late_secs = applied_at - late_from
         if do_workers_wait and late_secs > 0:
-            # The end comes nearer as time passes. Late time undoes that, and adds twice as much.
-            ends_at = max(self.ends_at, late_from - STANDING_SECS) + 3 * late_secs
+            # The end comes nearer as time passes. Late time undoes that, and adds its growth.
+            added_secs = (1 + GROWTH_FACTOR) * late_secs
+            ends_at = max(self.ends_at, late_from - STANDING_SECS) + added_secs
             self.ends_at = min(ends_at, applied_at + STANDING_SECS)

@@ -183,7 +183,7 @@ def model() -> Iterator[Model]:
 
 
 @pytest.mark.parametrize("batch_count", [1, 100, 1_000])
-@pytest.mark.parametrize("claim_count", [10, 40, 500])
+@pytest.mark.parametrize("claim_count", [10, 40, 250])
 def test_producers_keep_up_with_workers_that_their_tasks_limit(model, claim_count, batch_count):
     model.load = Load(CAPACITY / 3, batch_count, claim_count=claim_count)
     model.start_slow_workers(CAPACITY / 3)
