@@ -34,7 +34,7 @@ def test_large_values_on_narrow_wires_cost_no_leader() -> None:
 
 @pytest.mark.slow
 def test_a_seed_is_the_same_in_every_process() -> None:
-    script = "from chaos.sim.seed import run_seed; print(run_seed(7).fingerprint)"
+    script = "from chaos.sim.seed import run_seed; print(run_seed(2).fingerprint)"
     prints = set()
     for hash_seed in ("0", "1"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
