@@ -61,9 +61,12 @@ class StorageFailed(StorageError):
     def errno(self) -> int | None:
         """The number of the system's error that caused this one, or None if it is unknown."""
         cause = self.__cause__
-        while cause is not None and not isinstance(cause, OSError):
+        while cause is not None:
+            # plyvel's `IOError` is an `OSError` without a number.
+            if isinstance(cause, OSError) and cause.errno is not None:
+                return cause.errno
             cause = cause.__cause__
-        return None if cause is None else cause.errno
+        return None
 
     @property
     def may_pass(self) -> bool:

@@ -1,14 +1,17 @@
 """Data that cannot be read is an error of every call that needs it, and never looks missing."""
 
+import errno
 import os
 import resource
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed
+from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.database import Database
 from cluster.storage.state.gaps.keeper import GapKeeper
 from cluster.storage.state.gaps.reader import StateReader
@@ -146,3 +149,14 @@ def test_damage_that_a_compaction_meets_is_no_failed_disk(tmp_path: Path) -> Non
     with pytest.raises(StorageFailed, match="accepts no writes"):
         database.write(PAIRS)
     database.close()
+
+
+def test_an_error_of_the_device_that_only_leveldb_has_met_may_pass(tmp_path: Path) -> None:
+    table = build(tmp_path / "database")
+    error = plyvel.IOError(f"IO error: {table}: {os.strerror(errno.EIO)}".encode())
+
+    with patch.object(plyvel, "DB", side_effect=error), pytest.raises(StorageFailed) as raised:
+        Database.open(table.parent, create=False)
+
+    assert raised.value.errno == errno.EIO
+    assert raised.value.may_pass
