@@ -185,32 +185,6 @@ def readable_records(data: bytes) -> list[bytes]:
         begin = (bad_block + 1) * BLOCK_SIZE
 
 
-def frame_records(records: list[bytes]) -> bytes:
-    """Returns the content of a write-ahead file that holds `records`."""
-    file = bytearray()
-    for record in records:
-        remaining = record
-        is_first = True
-        while True:
-            left_in_block = BLOCK_SIZE - len(file) % BLOCK_SIZE
-            if left_in_block < HEAD_SIZE:
-                file += bytes(left_in_block)  # padding
-                continue
-            capacity = left_in_block - HEAD_SIZE
-            part = remaining[:capacity]
-            remaining = remaining[capacity:]
-            if remaining:
-                kind = FIRST if is_first else MIDDLE
-            else:
-                kind = FULL if is_first else LAST
-            is_first = False
-            checksum = masked_crc(bytes([kind]) + part)
-            file += _HEAD.pack(checksum, len(part), kind) + part
-            if not remaining:
-                break
-    return bytes(file)
-
-
 def scan(path: Path, expected_sequence: int | None = None) -> Scan:
     """Checks one write-ahead file. Raises OSError if it cannot be read.
 

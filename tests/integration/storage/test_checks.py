@@ -11,7 +11,7 @@ from cluster.storage.folder.identity import new_identity, write_identity
 from cluster.storage.folder.witness import SLOT_SPACING
 from cluster.storage.leveldb.batches import batch_key
 from cluster.storage.leveldb.database import Database
-from cluster.storage.leveldb.wal import WalReader, frame_records
+from cluster.storage.leveldb.wal import WalReader
 from cluster.storage.log.log_check import check_log
 from cluster.storage.log.log_records import (
     Head,
@@ -25,6 +25,7 @@ from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state.state_records import encode_state_head
 from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
+from tests.unit.storage.wal_files import frame_records
 
 
 def checked(root: Path, entries: list[tuple[int, int]], batches: list[int], **head: Any) -> None:

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from cluster.storage.leveldb.wal import (
     BLOCK_SIZE,
     WalReader,
-    frame_records,
     masked_crc,
     readable_records,
     scan_data,
 )
+from tests.unit.storage.wal_files import frame_records
 
 PATH = Path("000007.log")
 SOURCE = random.Random(1).randbytes(70_000)

@@ -9,8 +9,9 @@ import pytest
 from chaos.live.rot import CUT, FLIP, IDENTITY, PLACES, Place, damage, flip_throughout, volumes_in
 from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
 from cluster.storage.leveldb.database import Database
-from cluster.storage.leveldb.wal import WalReader, frame_records
+from cluster.storage.leveldb.wal import WalReader
 from cluster.storage.state.volumes.keeper import VolumeLimits
+from tests.unit.storage.wal_files import frame_records
 
 RECORDS = [bytes([number]) * 500 for number in range(20)]
 
