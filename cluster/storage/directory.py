@@ -306,6 +306,7 @@ class DataDirectory:
         The node can then notice if its log loses that entry. Only the log's writer thread calls
         this, and nothing else changes the identity while the stores are open. Raises StorageFailed.
         """
+        self._held.check()  # the file must not be written below a volume that was unmounted
         self.update_identity(replace(self.identity, members=members))
 
     def set_aside(self, name: str) -> Path:

@@ -53,3 +53,13 @@ def test_where_it_cannot_be_noted_nothing_is_written(
         again = LogStore.open(directory.log, directory.witness, create=False)
         assert again.last_index == 0
         again.close()
+
+
+def test_it_is_not_written_into_a_folder_that_has_taken_the_data_folders_place(tmp_path):
+    folder = tmp_path / "n1"
+    with DataDirectory.open(folder, "n1") as directory:
+        folder.rename(tmp_path / "unmounted")
+        folder.mkdir()
+        with pytest.raises(StorageFailed):
+            directory.note_members((2, 1))
+    assert list(folder.iterdir()) == []
