@@ -209,7 +209,7 @@ async def test_the_space_watch_refuses_growth_and_recovers(tmp_path: Path) -> No
         assert replica.growth_refused() is None
         assert replica.free_bytes() > 0
         space = replica._space
-        with mock.patch.object(space, "_reserve_bytes", replica.free_bytes() * 2):
+        with mock.patch.object(space, "reserve_bytes", replica.free_bytes() * 2):
             space.look()
             refusal = replica.growth_refused()
             assert refusal is not None
