@@ -133,7 +133,7 @@ def test_every_check_knows_that_a_restarted_member_has_not_applied_its_log(scene
         until(lambda name=name: (scene.view("n3", at=name).behind_ms or 0) > 5_000)
     assert scene.view("n3", at="n1").lag == 0
     assert 'tq_member_behind_seconds{member="n3"}' in scene.probe("n1", "/metrics")
-    with pytest.raises(RequestRefused, match="n3 has not applied"):
+    with pytest.raises(RequestRefused, match="n3 is behind"):
         scene.client.call(TransferLeadership("n3"))
     scene.stall_file.unlink()
     until(lambda: scene.probe(*rollout_probe) == "ok")
