@@ -30,7 +30,7 @@ class UndecodableRequest:
     """Reads a payload from its beginning. Call `request_id` first."""
 
     def __init__(self, payload: bytes) -> None:
-        self._payload = payload
+        self._encoded = payload
         self._unpacker = msgpack.Unpacker(
             BytesIO(payload), read_size=_READ_SIZE, max_array_len=0, max_map_len=0
         )
@@ -57,7 +57,7 @@ class UndecodableRequest:
     def _visit(self, kind: Kind, path: str) -> Iterator[str]:
         """Yields a problem or "" for the next value, and for each value inside it."""
         inner = kind.inner if isinstance(kind, Maybe) else kind
-        marker = self._payload[self._unpacker.tell()]
+        marker = self._encoded[self._unpacker.tell()]
         if marker in _ARRAY_MARKERS:
             count = self._unpacker.read_array_header()
             found = f"list of {count}"
@@ -73,7 +73,7 @@ class UndecodableRequest:
         if items is None:
             yield f"{path or 'fields'}: must be {kind.allowed()}, got {found}"
             return
-        if len(items) > LARGE_ARRAY_COUNT_MAX and len(self._payload) > LONG_ARRAYS_SIZE_MAX:
+        if len(items) > LARGE_ARRAY_COUNT_MAX and len(self._encoded) > LONG_ARRAYS_SIZE_MAX:
             yield (
                 f"{path}: must have at most {LARGE_ARRAY_COUNT_MAX} items in a request of more than"
                 f" {LONG_ARRAYS_SIZE_MAX} bytes, got {found}"

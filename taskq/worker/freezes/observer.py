@@ -118,7 +118,7 @@ class _Observer:
 
     def _has_stop_signal(self) -> bool:
         """Returns whether the worker has received a stop signal that it could not handle yet."""
-        if self._signal_socket is None:
+        if sys.platform == "win32" or self._signal_socket is None:
             return False
         try:
             numbers = self._signal_socket.recv(_READ_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
@@ -185,7 +185,7 @@ def _write_line(line: str) -> None:
         os.write(_STDERR, f"{line}\n".encode())
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and sys.platform != "win32":
     # A service manager sends its stop signal to all processes, but a frozen worker cannot obey it.
     for stop_signal in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop_signal, signal.SIG_IGN)

@@ -83,8 +83,9 @@ class Pulse:
             self._beat()
 
     def _handle_signals(self, stacks_writer: int, undo: contextlib.ExitStack) -> None:
-        faulthandler.register(observer.STACKS_SIGNAL, stacks_writer)
-        undo.callback(faulthandler.unregister, observer.STACKS_SIGNAL)
+        if sys.platform != "win32":
+            faulthandler.register(observer.STACKS_SIGNAL, stacks_writer)
+            undo.callback(faulthandler.unregister, observer.STACKS_SIGNAL)
         if self.may_end_process:
             c_library = ctypes.CDLL(None)
             c_library.signal(observer.EXIT_SIGNAL, c_library._exit)
@@ -131,8 +132,10 @@ class Pulse:
         undo.callback(has_ended.set)
 
     def _beat_until(self, has_ended: threading.Event) -> None:
-        # The app may have blocked these signals in all other threads.
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [observer.STACKS_SIGNAL, observer.EXIT_SIGNAL])
+        if sys.platform != "win32":
+            # The app may have blocked these signals in all other threads.
+            observer_signals = [observer.STACKS_SIGNAL, observer.EXIT_SIGNAL]
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, observer_signals)
         while not has_ended.wait(BEAT_SECS):
             self._beat()
 
