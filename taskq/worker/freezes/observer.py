@@ -85,6 +85,7 @@ class _Observer:
         self._signal_socket = None
         if orders.signal_socket is not None:
             self._signal_socket = socket.socket(fileno=orders.signal_socket)
+            self._signal_socket.setblocking(False)  # as the worker's loop has it already
 
     def run(self) -> None:
         while True:
@@ -118,10 +119,10 @@ class _Observer:
 
     def _has_stop_signal(self) -> bool:
         """Returns whether the worker has received a stop signal that it could not handle yet."""
-        if sys.platform == "win32" or self._signal_socket is None:
+        if self._signal_socket is None:
             return False
         try:
-            numbers = self._signal_socket.recv(_READ_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            numbers = self._signal_socket.recv(_READ_SIZE, socket.MSG_PEEK)
         except OSError:
             return False
         return signal.SIGTERM in numbers or signal.SIGINT in numbers
