@@ -46,12 +46,15 @@ from chaos.live.unserved import without_service
 from chaos.live.waiting_probe import WaitingProbe
 from chaos.record import append
 from taskq import AsyncClient
+from taskq.commands import TransferLeadership
 
 SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
 # Where nobody listens: clients that are told so stay at the node that they have.
 NOWHERE = "127.0.0.1:1"
 # Parts of the calls that give up early, so that some outcomes stay unknown.
 HASTY = 0.2
+# The time in which clients connect to a new leader.
+FOLLOW_SECS = 1.0
 
 
 @dataclass
@@ -123,6 +126,8 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
         for fault in run.plan:
             if run.stopped:
                 break
+            if fault == "silent-path-to-the-leader":
+                await _change_leader(cluster)  # clients avoid the one that has just been silent
             run.strikes.append(await striker.strike(*FAULTS[fault], fault))
             run.load_averages.append(os.getloadavg()[0])
             load.check()
@@ -142,6 +147,13 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
     run.failed = without_service(run.history, planned=run.planned)
     run.violations += violations(run.history)
     run.wall_secs = time.monotonic() - started
+
+
+async def _change_leader(cluster: LiveCluster) -> None:
+    """Moves the leadership to another member, and gives the clients time to follow."""
+    await cluster.ask(await cluster.leader(), TransferLeadership(""))
+    await cluster.whole()
+    await asyncio.sleep(FOLLOW_SECS)
 
 
 def elections(cluster: LiveCluster) -> list[float]:
