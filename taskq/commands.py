@@ -676,7 +676,7 @@ class GetHistory(NamedTuple):
 @route("POST /v1/cluster/transfer", "Transfer leadership")
 @message(0x51, Sort.CLUSTER, role=Role.ADMIN, reply=Transferred, scope=By.DENY)
 class TransferLeadership(NamedTuple):
-    """Transfers leadership to a voting member, by default the most up-to-date one.
+    """Transfers leadership to a voting member, by default the fittest one.
 
     The reply is sent once another node leads. No data is lost, and no request fails.
     """

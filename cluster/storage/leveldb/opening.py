@@ -121,7 +121,7 @@ def copy_folder(condition: Condition, target: Path) -> None:
         (target / path.name).write_bytes(content[:valid_size])
 
 
-def check_copy(condition: Condition, verify: Verify) -> None:
+def check_content(condition: Condition, verify: Verify) -> None:
     """Runs `verify` on the content that the database has without its torn ends.
 
     Raises DataDamaged, OSError, or the errors that `verify` raises.
@@ -157,7 +157,7 @@ def check_folder(directory: Path, verify: Verify) -> Condition:
     """
     try:
         condition = examine_folder(directory)
-        check_copy(condition, verify)
+        check_content(condition, verify)
     except OSError as error:
         raise StorageFailed(f"opening {directory} failed: {error}") from error
     return condition

@@ -18,7 +18,7 @@ from cluster.storage.folder.swap import received_name
 from cluster.storage.folder.witness import Attestation, read_witness
 from cluster.storage.leveldb.database import Database, find_damage
 from cluster.storage.leveldb.manifest import live_logs, read_manifest
-from cluster.storage.leveldb.opening import Condition, check_copy, examine_folder
+from cluster.storage.leveldb.opening import Condition, check_content, examine_folder
 from cluster.storage.leveldb.wal import scan
 from cluster.storage.log.log_check import check_log, check_witness
 from cluster.storage.log.log_records import Head
@@ -175,7 +175,7 @@ def examine_log(directory: Path, witness: Path) -> LogReport:
     try:
         if is_missing_or_empty(directory):
             raise DataDamaged(directory, "the folder is missing or empty")
-        check_copy(examine_folder(directory), verify)
+        check_content(examine_folder(directory), verify)
     except DataDamaged as damage:
         report.damage = damage
         if damage.offset is None:
@@ -226,7 +226,7 @@ def examine_state(directory: Path) -> StateReport:
     try:
         if is_missing_or_empty(directory):
             raise DataDamaged(directory, "the folder is missing or empty")
-        check_copy(examine_folder(directory), verify)
+        check_content(examine_folder(directory), verify)
         damage = find_damage(directory)
         if damage is None:
             return report
@@ -238,7 +238,7 @@ def examine_state(directory: Path) -> StateReport:
         # Truncating at the damage may give an older, consistent state. If so, the call of `verify`
         # sets `report.index` again.
         try:
-            check_copy(cut_condition(directory), verify)
+            check_content(cut_condition(directory), verify)
             if find_damage(directory) is not None:  # truncating cannot fix a damaged table file
                 report.index = _NO_STATE
         except DataDamaged, FileNotFoundError:
