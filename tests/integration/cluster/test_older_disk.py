@@ -87,7 +87,9 @@ async def test_an_older_disk_elects_nobody_and_is_replaced(cluster, tmp_path, lo
     older_folder = tmp_path / "older"
     await lose_disk(cluster, older_folder)
     await cluster.whole()
-    cluster.kill("n2")
+    # n2 reports only a member list that it knows to be committed. A crash could make it forget.
+    await cluster.same_index(still_secs=0.2)
+    cluster.nodes["n2"].terminate()
     task_ids = await submit_tasks(cluster)
     cluster.kill("n1", "n3")
     put_back(older_folder, cluster.nodes["n3"])
