@@ -27,6 +27,7 @@ from taskq.app.keys import (
     is_name,
 )
 from taskq.app.options import AppOptions, CallOptions, part_ms
+from taskq.client.calls.moment import duration_ms
 from taskq.client.submission import TaskSpec
 from taskq.client.submitting.keywords import options_of, unexpected
 from taskq.client.submitting.options import DELAYS, OPTION_OF_TERM, OPTIONS, normalized
@@ -166,6 +167,10 @@ class GivenOptions:
         if self.unique is True or (self.unique is None and self._has_unique_option):
             return None
         return self.unique if isinstance(self.unique, list) else []
+
+    def timeout_ms(self) -> int:
+        """Returns the time limit of one run, or 0 if there is none."""
+        return duration_ms(self._values.get("run_timeout") or 0, "run_timeout")
 
     def safeguards(self) -> frozenset[str]:
         """Returns the names of the safety-related options that are set.
