@@ -217,7 +217,8 @@ class Task:
     has_output: bool  # whether it has records in `output/`
     delayed_size: int  # its size if it is scheduled far ahead (`rules/schedule.py`), or 0
     # When its total timeout runs out, or RAN_OUT. It is 0 if the task has no total timeout, has not
-    # been ready yet, or has ended or died. The index of TTLs has a key for it if it is positive.
+    # been ready yet, or has ended or died, except for `died_after_total_timeout`. The index of TTLs
+    # has a key for it if it is positive.
     total_deadline: int
 
     # The task's address if it is stored in a page (`pages/`), or else 0. A head does not store it.
@@ -285,6 +286,20 @@ class Task:
     def is_dead_with_undos(self) -> bool:
         """Whether the task died with pending undos. Such a task waits for an operator."""
         return self.state == DEAD and bool(self.steps & OWES_UNDOS)
+
+    @property
+    def died_after_total_timeout(self) -> bool:
+        """Whether the task is a dead workflow whose stored cancellation is due to its timeout."""
+        return self.state == DEAD and self.total_deadline == RAN_OUT
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether the task is a dead workflow that has fully handled such a cancellation.
+
+        A workflow reports that with `Wait`. Any other death has interrupted the handling.
+        """
+        is_handled = self.outcome == DID_WAIT and not self.steps & OWES_UNDOS
+        return self.died_after_total_timeout and is_handled
 
     @property
     def runs_at_most_once(self) -> bool:

@@ -87,6 +87,18 @@ def keep_slot(state: State, task: Task) -> None:
     _count_slot(state, flow.lines[task.line], task, step=1)
 
 
+def follow_priority(state: State, task: Task) -> None:
+    """Moves a task to the line for its new priority, together with any slot that it keeps.
+
+    The task must be neither ready nor running. The caller must save it.
+    """
+    flow = state.memory(Flow)
+    line = flow.lines[task.line]
+    _join(state, task, line.name._replace(priority=task.priority))
+    if line.keeps_slots:
+        _count_slot(state, flow.lines[task.line], task, step=1)
+
+
 def _join(state: State, task: Task, name: Any) -> None:
     """Moves a task to the line with this name, creating the line if necessary."""
     flow = state.memory(Flow)
