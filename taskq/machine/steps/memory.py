@@ -145,7 +145,7 @@ class Workflows:
         del self._heads[head.id]
         self.view.delete(HEAD + head.id)
 
-    def set_phase(self, state: State, head: StepsHead, phase: int) -> None:
+    def set_phase(self, state: State, task: Task, head: StepsHead, phase: int) -> None:
         """Changes the phase, which selects the size limit that a task's steps count towards."""
         state.step_counts.add_size(head.phase, -head.whole_size)
         state.step_counts.add_size(phase, head.whole_size)
