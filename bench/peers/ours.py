@@ -79,7 +79,7 @@ class Batches:
 
     async def _submit_many(self, payload: bytes, count: int) -> None:
         tasks = [TaskSpec(queue=self._queue, payload=payload) for _ in range(count)]
-        check_answers(await self._client.submit_many(tasks))
+        await self._client.submit_many(tasks)
 
     async def work(self, done: Callable[[int], None]) -> None:
         session = self._client.worker(concurrency=HELD_COUNT)

@@ -19,7 +19,7 @@ from bench.harness.broker import Cluster, rss_anon
 from bench.peers.system import NODE_COUNT, START_SECS, cpu_secs, kill, with_children
 from bench.sizing.app import STEP_COUNT, echo, sleeper, steps, text_of
 from cluster.storage.state.state_store import StateStore
-from taskq import Client, TaskqError, TaskSpec
+from taskq import Client, TaskSpec
 from taskq.limits import MIB
 from taskq.results import Stats
 
@@ -171,10 +171,10 @@ def _run(client: Client, load: Load, roles: dict[str, list[int]]) -> Figures:
         began = time.monotonic()
         for number in range(load.submits):
             time.sleep(max(began + number / load.rate - time.monotonic(), 0))
-            _submit(client, [load.spec()])
+            client.submit_many([load.spec()])
     else:
         for done in range(0, load.submits, BATCH_COUNT):
-            _submit(client, [load.spec() for _ in range(min(BATCH_COUNT, load.submits - done))])
+            client.submit_many([load.spec() for _ in range(min(BATCH_COUNT, load.submits - done))])
             if done % (AHEAD_COUNT // 2) == 0 and load.worker:
                 _wait(client, AHEAD_COUNT // 2)
             if done % AHEAD_COUNT == 0:
@@ -183,12 +183,6 @@ def _run(client: Client, load: Load, roles: dict[str, list[int]]) -> Figures:
         _wait(client, 0)
     look()
     return most
-
-
-def _submit(client: Client, specs: list[TaskSpec]) -> None:
-    for answer in client.submit_many(specs):
-        if isinstance(answer, TaskqError):
-            raise answer
 
 
 def _wait(client: Client, open_count: int) -> None:

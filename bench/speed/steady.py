@@ -85,7 +85,7 @@ class Taskq:
             await self._session.deregister()
 
     async def submit(self, tasks: Sequence[Task]) -> None:
-        check_answers(await self._client.submit_many(map(_spec_of, tasks)))
+        await self._client.submit_many(map(_spec_of, tasks))
         self.ledger.submitted += len(tasks)
 
     async def complete(self, queues: Sequence[str]) -> None:

@@ -2,8 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
 
 from taskq.client.leases.contact import is_temporary
+from taskq.client.submitting.failures import PipelineFailed
 from taskq.errors import TaskqError
 
 PAUSE_SECS = 0.2
@@ -18,6 +20,17 @@ async def until_answered[T](call: Callable[[], Awaitable[T]]) -> T:
             if not is_temporary(error):
                 raise
         await asyncio.sleep(PAUSE_SECS)
+
+
+async def outcomes_of(submit_many: Awaitable[list[Any]]) -> list[Any]:
+    """Awaits a call of `submit_many`, and returns the handle or the error of each task."""
+    try:
+        return await submit_many
+    except PipelineFailed as failed:
+        outcomes = list(failed.handles)
+        for failure in failed.failures:
+            outcomes.insert(failure.position, failure.error)
+        return outcomes
 
 
 def check(actors: Iterable[asyncio.Task[None]]) -> None:

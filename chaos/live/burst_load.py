@@ -19,7 +19,7 @@ from typing import Any
 
 from chaos.history import Kill
 from chaos.live import burst_app
-from chaos.live.actors import PAUSE_SECS, until_answered
+from chaos.live.actors import PAUSE_SECS, outcomes_of, until_answered
 from chaos.live.burst_app import QUEUE
 from chaos.live.burst_rules import BurstRuns, BurstTask
 from chaos.live.repeats import repeat_violations
@@ -127,7 +127,7 @@ class BurstLoad:
         self._tasks += [BurstTask(sent_at, delay_secs) for _, delay_secs in pending.values()]
         while pending:
             specs = [spec for spec, _ in pending.values()]
-            outcomes = await until_answered(partial(client.submit_many, specs))
+            outcomes = await outcomes_of(client.submit_many(specs))
             for number, outcome in zip(list(pending), outcomes, strict=True):
                 if not isinstance(outcome, TaskqError):
                     self._tasks[number].is_acknowledged = True

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import uuid4
 
-from chaos.live.actors import check
+from chaos.live.actors import check, outcomes_of
 from chaos.live.recorder import Recorder
 from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskSpec
 from taskq.client.identifier import new_task_id
@@ -112,7 +112,7 @@ class Load:
             queue=QUEUES[0], payload=payload, priority=255, backoff=BACKOFF_SECS, task_id=task_id
         )
         client = self._clients[0]
-        request = client.submit_many([spec])
+        request = outcomes_of(client.submit_many([spec]))
         await self._recorder.batch(client, "submit", [_submitted(spec)], request, _nothing)
 
     async def _batches(self, client: AsyncClient) -> None:
@@ -120,7 +120,7 @@ class Load:
             specs = [self._new_spec() for _ in range(self._random.randint(2, 12))]
             if len(self._specs) > 50:
                 specs.append(self._random.choice(self._specs[-50:-20]))
-            request = client.submit_many(specs, timeout=self._timeout())
+            request = outcomes_of(client.submit_many(specs, timeout=self._timeout()))
             members = [_submitted(spec) for spec in specs]
             await self._recorder.batch(client, "submit", members, request, _nothing)
 

@@ -46,11 +46,8 @@ def count_words_of(client: taskq.Client, paths: list[str]) -> tuple[Counter[str]
             specs.append(spec)
     counts: dict[str, Counter[str]] = {path: Counter() for path in paths}
     failed: dict[str, str] = {}
-    # `retry_full`: where the broker is full, wait until workers have made room.
+    # `retry_full`: where the queue is full, wait until workers have made room.
     for path, handle in zip(whose, client.submit_many(specs, retry_full=True), strict=True):
-        if isinstance(handle, taskq.TaskqError):
-            failed[path] = str(handle)
-            continue
         try:
             counts[path].update(json.loads(handle.result() or b"{}"))
         except taskq.TaskError as error:

@@ -24,7 +24,7 @@ def pictures_in(folder: Path) -> list[Path]:
 
 def thumbnails_of(
     found: Sequence[Path], pictures: Path, thumbnails: Path, side: int
-) -> Iterator[dict[str, int] | taskq.TaskqError]:
+) -> Iterator[dict[str, int] | taskq.TaskError]:
     """For each picture found, in order and once its task has ended: the size of its thumbnail, or
     why there is none. Folders below `pictures` are found again below `thumbnails`."""
     # The worker may run in another folder, so it gets whole paths.
@@ -36,10 +36,8 @@ def thumbnails_of(
         )
         for path in found
     ]
-    for handle in app.submit_many(specs):
-        if isinstance(handle, taskq.TaskqError):  # not accepted, for instance a full queue
-            yield handle
-            continue
+    # `retry_full`: where the queue is full, wait until workers have made room.
+    for handle in app.submit_many(specs, retry_full=True):
         try:
             yield handle.result()
         except taskq.TaskError as error:
@@ -57,7 +55,7 @@ def main() -> int:
     outcomes = thumbnails_of(found, arguments.pictures, arguments.thumbnails, arguments.side)
     failed = 0
     for number, (path, outcome) in enumerate(zip(found, outcomes, strict=True), 1):
-        if isinstance(outcome, taskq.TaskqError):
+        if isinstance(outcome, taskq.TaskError):
             failed += 1
             reason = str(outcome).splitlines()[0]  # the place in the code follows below
             print(f"[{number}/{len(found)}] {path}: {reason}", file=sys.stderr)

@@ -1,7 +1,7 @@
 """`Client`, the client for programs without an event loop.
 
-`Client` wraps an `AsyncClient`, which is called its core. The functions `blocking`, `converting`
-and `iterating` from `taskq/client/core.py` turn the core's coroutines into blocking methods.
+`Client` wraps an `AsyncClient`, which is called its core. The functions `blocking` and
+`iterating` from `taskq/client/core.py` turn the core's coroutines into blocking methods.
 
 A client can be shared between threads. It also works in a forked child, which opens its own
 connection.
@@ -10,6 +10,7 @@ connection.
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Concatenate, Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
@@ -18,7 +19,6 @@ from taskq.client.core import (
     Caller,
     after_pipeline,
     blocking,
-    converting,
     described_as,
     finish,
     for_caller,
@@ -46,9 +46,10 @@ from taskq.client.submission import (
     as_spec,
     make_command,
 )
+from taskq.client.submitting.failures import converting_handles
 from taskq.client.submitting.keywords import takes
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
-from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
+from taskq.errors import ConnectionFailed, OutcomeUnknown
 from taskq.messages.flow import Submit
 from taskq.primitives.signatures import signature_of
 from taskq.primitives.tracebacks import hides_variables
@@ -58,17 +59,17 @@ def _blocking_handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
     return TaskHandle(client, handle._source)
 
 
-def _blocking_handles_or_errors(
-    client: Client, outcomes: list[AsyncTaskHandle | TaskqError]
-) -> list[TaskHandle | TaskqError]:
-    return [
-        outcome if isinstance(outcome, TaskqError) else _blocking_handle(client, outcome)
-        for outcome in outcomes
-    ]
+def _blocking_batch[**P](
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, list[AsyncTaskHandle]]],
+) -> Callable[Concatenate[Any, P], list[TaskHandle]]:
+    """Makes a method blocking, as well as the handles in its result or in its PipelineFailed."""
 
+    def wrapper(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> list[TaskHandle]:
+        convert = partial(_blocking_handle, self)
+        with converting_handles(convert):
+            return list(map(convert, finish(method(thread_core(self), *args, **kwargs))))
 
-def _blocking_handles(client: Client, handles: list[AsyncTaskHandle]) -> list[TaskHandle]:
-    return [_blocking_handle(client, handle) for handle in handles]
+    return described_as(method, wrapper, list[TaskHandle])
 
 
 class Client:
@@ -211,8 +212,8 @@ class Client:
 
     result = blocking(AsyncClient.result)
     _plain_result = result  # The original method, with which `_has_own_result` compares `result`.
-    submit_many = converting(AsyncClient.submit_many, _blocking_handles_or_errors)
-    submit_atomic = converting(AsyncClient.submit_atomic, _blocking_handles)
+    submit_many = _blocking_batch(AsyncClient.submit_many)
+    submit_atomic = _blocking_batch(AsyncClient.submit_atomic)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
     search = iterating(AsyncClient.search)

@@ -273,18 +273,6 @@ def blocking[Owner, **P, Value](
     return described_as(method, wrapper)
 
 
-def converting[Owner, **P, Value, Converted](
-    method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
-    convert: Callable[[Any, Value], Converted],
-) -> Callable[Concatenate[Any, P], Converted]:
-    """Works like `blocking`, and passes the result through `convert(self, result)`."""
-
-    def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Converted:
-        return convert(self, finish(method(thread_core(self), *args, **kwargs)))
-
-    return described_as(method, wrapper, signature_of(convert).return_annotation)
-
-
 def iterating[Owner, **P, Value](
     method: Callable[Concatenate[Owner, P], AsyncIterator[Value]],
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:

@@ -303,11 +303,9 @@ async def _count(client: AsyncClient, files: list[str], step: Step) -> Totals:
     async def submit() -> None:
         for first in range(0, len(files), BATCH_COUNT):
             batch = files[first : first + BATCH_COUNT]
-            answers = await client.submit_many([_task(path) for path in batch], retry_full=True)
-            for path, answer in zip(batch, answers, strict=True):
-                if isinstance(answer, TaskqError):
-                    raise answer
-                handles.put_nowait((path, answer))
+            submitted = await client.submit_many([_task(path) for path in batch], retry_full=True)
+            for path, handle in zip(batch, submitted, strict=True):
+                handles.put_nowait((path, handle))
             step(SUBMITTED, first + len(batch))
         for _ in range(COLLECTOR_COUNT):
             handles.put_nowait(None)  # Each None stops one collector.

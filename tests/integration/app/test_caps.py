@@ -158,8 +158,9 @@ def test_a_submit_with_the_timeout_0_is_refused_at_once(settings, cap):
                 app.client.submit_atomic([preview.spec()], timeout=0)
             with pytest.raises(taskq.PipelineFailed), app.pipeline(timeout=0):
                 preview.submit()
-            (outcome,) = app.submit_many([preview.spec()], timeout=0)
-            return type(outcome).__name__
+            with pytest.raises(taskq.PipelineFailed) as raised:
+                app.submit_many([preview.spec()], timeout=0)
+            return type(raised.value.failures[0].error).__name__
 
         app.client.create_queue("default", max_waiting=cap)
         handle = publish.submit()

@@ -31,7 +31,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 async def _fill(url: str) -> None:
     async with AsyncClient(url) as client:
         tasks = [{"queue": "q", "payload": bytes(SIZE)} for _ in range(TASKS)]
-        assert not any(isinstance(one, Exception) for one in await client.submit_many(tasks))
+        await client.submit_many(tasks)
 
 
 def contents_of(path: Path) -> Contents:

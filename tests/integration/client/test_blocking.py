@@ -41,8 +41,8 @@ def test_a_round_through_the_methods(node):
         assert isinstance(handle, taskq.TaskHandle)
         assert handle == client.task(str(handle.id))
         assert handle.status().state is taskq.TaskState.READY
-        many = client.submit_many([taskq.TaskSpec(queue="q"), {"queue": "no way"}])
-        assert [type(outcome) for outcome in many] == [taskq.TaskHandle, taskq.InvalidRequest]
+        many = client.submit_many([taskq.TaskSpec(queue="q")])
+        assert isinstance(many[0], taskq.TaskHandle)
         assert {status.id for status in client.tasks()} == {handle.id, many[0].id}
         session = client.worker(name="w")
         (task,) = session.claim(["q"])

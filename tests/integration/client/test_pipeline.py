@@ -105,7 +105,7 @@ def test_the_error_says_which_submits_failed(client, node):
         (number, handles[number].id) for number in (1, 3, 5, 7, 9)
     ]
     assert str(error).splitlines()[:2] == [
-        "5 of 10 submits in the pipeline failed:",
+        "5 of 10 submits failed:",
         "  submit 1 (a task in the queue q): QueueFull: the queue is full [QUEUE_FULL]",
     ]
     with pytest.raises(taskq.QueueFull):

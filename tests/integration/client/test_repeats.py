@@ -11,6 +11,7 @@ from taskq import (
     NotFound,
     OutcomeUnknown,
     PermissionDenied,
+    PipelineFailed,
     QueueFull,
     TaskCancelled,
     TaskFailed,
@@ -140,14 +141,15 @@ async def test_a_batch_is_doubted_member_by_member():
         node.script = in_turn(c.SubmitTasks, Drop(carried_out=False))
         node.member_script = lambda task: FULL if task.payload == b"2" else None
         specs = [{"queue": "q", "payload": b"%d" % n} for n in range(3)]
-        first, second, third = await client.submit_many([*specs[:2], {"queue": "no way"}])
-        assert (first.id.bytes in node.tasks, second.id.bytes in node.tasks) == (True, True)
-        assert isinstance(third, InvalidRequest)
+        with pytest.raises(PipelineFailed) as raised:
+            await client.submit_many([*specs[:2], {"queue": "no way"}])
+        assert [handle.id.bytes for handle in raised.value.handles] == list(node.tasks)
+        assert [type(failure.error) for failure in raised.value.failures] == [InvalidRequest]
         node.script = in_turn(c.SubmitTasks, Drop(carried_out=False))
-        _, _, full = await client.submit_many(specs)
-        assert isinstance(full, OutcomeUnknown)
-        _, _, full = await client.submit_many(specs)
-        assert isinstance(full, QueueFull)
+        for expected in (OutcomeUnknown, QueueFull):
+            with pytest.raises(PipelineFailed) as raised:
+                await client.submit_many(specs)
+            assert [type(failure.error) for failure in raised.value.failures] == [expected]
 
 
 async def test_a_repeated_delete_that_finds_nothing_is_unknown():

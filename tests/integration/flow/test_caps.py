@@ -48,8 +48,13 @@ def stepped():
 @app.task(max_retries=0)
 def in_vain():
     spec = later("unserved").spec()
-    answers = app.submit_many([spec], timeout=1) + hasty.submit_many([spec])
-    return [type(one).__name__ for one in answers]
+    errors = []
+    for submitter, timeout in ((app, 1), (hasty, None)):
+        try:
+            submitter.submit_many([spec], timeout=timeout)
+        except taskq.PipelineFailed as failed:
+            errors += [type(failure.error).__name__ for failure in failed.failures]
+    return errors
 """
 WAYS = ["loop", "awaited", "many", "piped", "stepped"]
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from chaos.live.node import LiveNode
-from taskq import AsyncClient, ErrorCode, QueueFull, TaskqError
+from taskq import AsyncClient, ErrorCode, PipelineFailed, QueueFull, TaskqError
 from taskq.results import TaskState
 from tests.nodes import serving_node
 from tests.waiting import until_async
@@ -49,8 +49,9 @@ async def test_below_the_reserve_what_grows_is_refused_and_the_rest_drains(tmp_p
 
             await until_async(refuses, "submits are refused")
             # Batches member by member, and redrives, too.
-            (answer,) = await client.submit_many([{"queue": "q", "payload": b"x"}])
-            assert isinstance(answer, QueueFull)
+            with pytest.raises(PipelineFailed) as raised:
+                await client.submit_many([{"queue": "q", "payload": b"x"}])
+            assert isinstance(raised.value.failures[0].error, QueueFull)
             (redriven,) = await client.redrive([dead.task_id])
             assert isinstance(redriven, QueueFull)
             # A repeat of what is known is answered before any limit is looked at.

@@ -30,8 +30,12 @@ FULL_QUEUE = """
     with taskq.testing.Broker(settings={"queue_depth_threshold": 1}) as broker:
         client = broker.client()
         client.submit("full")
-        (refusal,) = client.submit_many([{"queue": "full"}], retry_full=True, timeout=1)
-        assert isinstance(refusal, taskq.TaskqError)
+        try:
+            client.submit_many([{"queue": "full"}], retry_full=True, timeout=1)
+        except taskq.PipelineFailed:
+            pass
+        else:
+            raise AssertionError("the queue has accepted a second task")
 """
 OUTBOX = """
     import sqlite3

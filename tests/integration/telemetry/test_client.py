@@ -2,6 +2,7 @@
 
 import pytest
 
+from taskq import PipelineFailed
 from taskq.errors import StaleToken
 from taskq.testing import Broker
 from tests.recorded import PROVIDER, leads_to, recording
@@ -33,8 +34,8 @@ def test_a_worker_of_ones_own_leaves_a_trace() -> None:
 def test_a_batch_is_one_span() -> None:
     with Broker() as broker, recording() as recorded:
         client = broker.client()
-        outcomes = client.submit_many([{"queue": "a"}, {"queue": "a", "priority": 999}])
-        assert [isinstance(one, Exception) for one in outcomes] == [False, True]
+        with pytest.raises(PipelineFailed, match="1 of 2"):
+            client.submit_many([{"queue": "a"}, {"queue": "a", "priority": 999}])
         [task] = client.worker().claim(["a"])
     span = recorded.span("send a")
     assert (span.attributes or {})["messaging.batch.message_count"] == 2

@@ -63,7 +63,8 @@ def test_an_app_waits_for_room_if_it_is_told_to() -> None:
     with Broker(settings={"queue_depth_threshold": 2}) as broker, taskq.App(broker.url) as app:
         largest = app.task(max)
         specs = [largest.spec(1, 2) for _ in range(3)]
-        assert [isinstance(one, taskq.QueueFull) for one in app.submit_many(specs)] == [0, 0, 1]
+        with pytest.raises(taskq.PipelineFailed, match="1 of 3"):
+            app.submit_many(specs)
 
         def make_room() -> None:
             worker = broker.client().worker()
@@ -75,8 +76,8 @@ def test_an_app_waits_for_room_if_it_is_told_to() -> None:
         answers = asyncio.run(app.submit_many_async(specs, timeout=30, retry_full=True))
         working.join()
         assert [type(one) for one in answers] == [taskq.AsyncHandle] * 3
-        answers = app.submit_many(specs, timeout=0.05, retry_full=True)
-        assert [isinstance(one, taskq.QueueFull) for one in answers] == [0, 1, 1]
+        with pytest.raises(taskq.PipelineFailed, match="2 of 3"):
+            app.submit_many(specs, timeout=0.05, retry_full=True)
 
 
 def test_a_wait_ends_with_real_time_as_well(broker: Broker) -> None:
