@@ -291,10 +291,8 @@ class Membership:
             # This is the first call since the node started.
             self._compare_with_configuration(voters)
         peer_addresses = self._group.members
-        addresses = {
-            node_id: voter.address or peer_addresses.get(node_id, "")
-            for node_id, voter in voters.members.items()
-        }
+        members = core.raft.roster.with_addresses()
+        addresses = {node_id: voter.address for node_id, voter in members.items()}
         if self._initial_addresses is None:
             self._initial_addresses = addresses
         # If `raft.peers` and the member list disagree on an address, dial the one from `raft.peers`
