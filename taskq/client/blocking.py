@@ -200,8 +200,8 @@ class Client:
         PipelineFailed.
 
         - `timeout`: the time limit for each batch.
-        - `retry_full`: wait if a queue is full. The pipeline gives up once no task has been
-          accepted for the length of `timeout`.
+        - `retry_full`: wait if a queue is full. The pipeline gives up on the waiting tasks' names
+          once no task has been accepted for the length of `timeout`.
 
         For example:
 

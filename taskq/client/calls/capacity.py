@@ -23,8 +23,10 @@ SAMPLE_WEIGHT_MAX: Final = BATCH_COUNT_MAX
 
 # (queue, lane, whether the task is delayed). Each of these has limits of its own.
 Group = tuple[str, str, bool]
-# The group and the weight of a request.
-Share = tuple[Group, int]
+# The group and the task name of separate requests that take turns.
+LineKey = tuple[Group, str]
+# The line and the weight of a request.
+Share = tuple[LineKey, int]
 
 
 def group_of(task: Any) -> Group:
@@ -43,6 +45,9 @@ class Sampler:
 
     `tasks` has each submit with its position. A group's submits are sent in their order, and the
     groups take turns, so a queue that stays full does not delay the others.
+
+    If the cluster has accepted a later submit of its group, a refused submit has an obstacle of its
+    own, such as the dead letters of its function. It then moves behind the rest of the group.
     """
 
     def __init__(self, tasks: Iterable[tuple[int, Any]]) -> None:
@@ -75,11 +80,20 @@ class Sampler:
     def record(self, refused: set[int]) -> bool:
         """Records which positions were refused again. Returns whether to pause now."""
         refused_groups: dict[Group, None] = {}
+        accepted_groups: set[Group] = set()
+        overtaken: list[tuple[int, Any]] = []
         for position, task in reversed(self._sample):
-            if position in refused:
-                group = group_of(task)
+            group = group_of(task)
+            if position not in refused:
+                accepted_groups.add(group)
+                continue
+            refused_groups[group] = None
+            if group in accepted_groups:
+                overtaken.append((position, task))
+            else:
                 self._waiting[group].appendleft((position, task))
-                refused_groups[group] = None
+        for position, task in reversed(overtaken):
+            self._waiting[group_of(task)].append((position, task))
         self._turns = deque(group for group in self._turns if group not in refused_groups)
         self._refused += reversed(refused_groups)
         if self._turns and len(refused) < len(self._sample):
@@ -96,7 +110,7 @@ class RetryGate:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._lines: dict[Group, _Line] = {}
+        self._lines: dict[LineKey, _Line] = {}
 
     def enter(self, request: Any, pause: float, seconds: float, send: Callable[[], bool]) -> None:
         """Calls `send` when it is the turn of a refused request, whose pause is over.
@@ -109,12 +123,12 @@ class RetryGate:
         if share is None:
             send()
             return
-        group, weight = share
-        line = self._lines.get(group)
+        key, weight = share
+        line = self._lines.get(key)
         if line is None:
             line = _Line()
-            self._lines[group] = line
-            self._loop.call_later(pause, self._begin_sample, group, pause)
+            self._lines[key] = line
+            self._loop.call_later(pause, self._begin_sample, key, pause)
         waiter = _Waiter(weight, send)
         line.waiters.append(waiter)
         line.release()
@@ -138,8 +152,8 @@ class RetryGate:
         """Lets more requests follow one that was accepted. `share` is its `share_of`."""
         if share is None:
             return
-        group, weight = share
-        line = self._lines.get(group)
+        key, weight = share
+        line = self._lines.get(key)
         if line is not None:
             line.weight_left = max(line.weight_left, 0) + 2 * weight
             line.release()
@@ -150,25 +164,30 @@ class RetryGate:
             while line.waiters:
                 line.waiters.popleft().go()
 
-    def _begin_sample(self, group: Group, pause: float) -> None:
-        line = self._lines[group]
+    def _begin_sample(self, key: LineKey, pause: float) -> None:
+        line = self._lines[key]
         if not line.waiters:
-            del self._lines[group]
+            del self._lines[key]
             return
         line.weight_left = SAMPLE_WEIGHT
         line.release()
-        self._loop.call_later(pause, self._begin_sample, group, pause)
+        self._loop.call_later(pause, self._begin_sample, key, pause)
 
 
 def share_of(request: Any) -> Share | None:
-    """Returns the group and the weight of a request, or None if it submits no tasks."""
+    """Returns the line and the weight of a request, or None if it submits no tasks."""
     if type(request) is SubmitTask:
-        return group_of(request), weight_of(request)
+        return _line_key(request), weight_of(request)
     if type(request) not in (SubmitTasks, Enqueue):
         return None
     # A caller of `Client.send` may also pass each task as a plain list of fields.
     tasks = [task for task in request.tasks if type(task) in (SubmitTask, NewTask)]
-    return (group_of(tasks[0]), sum(map(weight_of, tasks))) if tasks else None
+    return (_line_key(tasks[0]), sum(map(weight_of, tasks))) if tasks else None
+
+
+def _line_key(task: Any) -> LineKey:
+    """Gives each function a line, because its dead letters may stop it while its queue has room."""
+    return group_of(task), task.name
 
 
 class _Waiter:
@@ -189,7 +208,7 @@ class _Waiter:
 
 
 class _Line:
-    """The waiting requests of one group, and the weight that may still be sent before a pause."""
+    """The waiting requests of one line, and the weight that may still be sent before a pause."""
 
     def __init__(self) -> None:
         self.waiters: deque[_Waiter] = deque()

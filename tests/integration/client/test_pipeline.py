@@ -157,6 +157,53 @@ def test_the_wait_for_room_ends(client, node):
     assert type(raised.value.__cause__) is taskq.QueueFull
 
 
+def refuse_mails(node, refusal=FULL):
+    node.member_script = lambda task: refusal if task.name == "mail" else None
+
+
+def test_many_refusals_do_not_stop_the_submits_of_other_functions(client, node):
+    def body():
+        for _ in range(12_000):
+            client.submit("q", name="mail")
+        submit_all(client, 2)
+
+    refuse_mails(node)
+    with pytest.raises(taskq.PipelineFailed) as raised:
+        in_pipeline(client, body)
+    assert numbers(node) == [0, 1]
+    assert len(raised.value.failures) == 12_000
+    assert len({id(failure.error) for failure in raised.value.failures}) == 1
+
+
+@pytest.mark.parametrize("other_queue", ["q", "orders"])
+def test_a_vain_wait_for_room_stops_only_its_own_function(client, node, other_queue):
+    def body():
+        with pytest.raises(taskq.QueueFull):
+            client.submit("q", name="mail").status()
+        node.member_script = lambda _: None
+        client.submit("q", b"1", name="mail")
+        client.submit(other_queue, b"2", name="order")
+
+    refuse_mails(node, FULL._replace(retry_after_ms=60_000))
+    with pytest.raises(taskq.PipelineFailed) as raised:
+        in_pipeline(client, body, retry_full=True)
+    assert numbers(node) == [2]
+    assert [type(failure.error) for failure in raised.value.failures] == [taskq.QueueFull] * 2
+
+
+def test_a_full_queue_after_a_lost_answer_does_not_stop_the_pipeline(client, node):
+    def body():
+        with pytest.raises(taskq.OutcomeUnknown):
+            client.submit("q", name="mail").status()
+        submit_all(client, 1)
+
+    node.script = lambda _: Drop(carried_out=False) if len(node.received) == 1 else None
+    refuse_mails(node)
+    with pytest.raises(taskq.PipelineFailed):
+        in_pipeline(client, body)
+    assert numbers(node) == [0]
+
+
 def test_a_refusal_after_a_lost_answer_stays_unknown(client, node):
     node.script = lambda _: Drop(carried_out=False) if len(node.received) == 1 else None
     refusals = [refuse(ErrorCode.TOO_MANY_QUEUES, "no more queues"), FULL]

@@ -12,6 +12,8 @@ from tests.unit.client.leases.test_keeper import JumpingLoop
 from tests.unit.server.virtual_loop import VirtualLoop
 
 FULL = refuse(ErrorCode.QUEUE_FULL, "full", 1_000)
+# The name of the tasks that `Queues` always refuses.
+BROKEN = "broken"
 
 
 def tasks_for(queue: str, count: int, size: int = 0, first: int = 0) -> list[SubmitTask]:
@@ -42,7 +44,7 @@ class Queues:
         answers = []
         for task in batch.tasks:
             self.sent_count += 1
-            if loop.time() >= self._opens_at[task.queue]:
+            if loop.time() >= self._opens_at[task.queue] and task.name != BROKEN:
                 self.accepted.append((loop.time(), task))
                 answers.append([True, [task.id]])
             else:
@@ -57,6 +59,19 @@ def test_a_waiting_batch_sends_one_sample_after_each_pause():
     answers = queues.submit_all(tasks_for("full", 10_000), 20.0)
     assert all(isinstance(answer, QueueFull) for answer in answers)
     assert 10_000 < queues.sent_count <= 10_000 + 20 * SAMPLE_WEIGHT
+
+
+def test_a_function_that_stays_refused_does_not_starve_the_others_of_its_queue():
+    queues = Queues(shop=0.5)
+    tasks = tasks_for("shop", 600)
+    tasks[::2] = [task._replace(name=BROKEN) for task in tasks[::2]]
+    queues.submit_all(tasks, 20.0)
+    assert [task for _, task in queues.accepted] == tasks[1::2]
+
+
+def test_separate_requests_of_different_functions_wait_in_different_lines():
+    (task,) = tasks_for("shop", 1)
+    assert share_of(task) != share_of(task._replace(name=BROKEN))
 
 
 def test_a_sample_of_large_tasks_has_a_single_task():
