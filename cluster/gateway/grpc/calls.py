@@ -31,14 +31,18 @@ from cluster.gateway.grpc.statuses import CallContext, node_stopping_error, serv
 from cluster.gateway.upstream.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.upstream.ids import with_ids
 from cluster.gateway.upstream.memory import Reservation, answer_memory
-from taskq.commands import ClaimTask
-from taskq.errors import OutcomeUnknown
+from taskq.commands import ClaimTask, SubmitTasks
+from taskq.errors import OutcomeUnknown, Refusal, as_exception
 from taskq.limits import KIB, MIB
+from taskq.messages.flow import Enqueue
 from taskq.messages.maps import GetKeys
+from taskq.messages.schedules import BackfillSchedule
 from taskq.registry import Message, Sort
 from taskq.results import BatchReply, Claimed
 from taskq.telemetry.trace_context import carrying, context_of
 
+# The batches that submit tasks.
+_SUBMITS = (SubmitTasks, Enqueue, BackfillSchedule)
 # The minimum timeout of a request, however short the client's deadline is.
 TIMEOUT_SECS_MIN = 0.01
 # The gateway times out slightly before the client does, so that it can still tell the client
@@ -193,6 +197,8 @@ class Calls:
                 caller, command, _secs_for(command, context), reservation
             )
             if isinstance(reply, BatchReply):
+                if row.shape in _SUBMITS:
+                    _raise_if_all_refused(reply)
                 message = batch_message_of(row, reply_name(row), reply.answers)
             else:
                 message = message_of(reply)
@@ -253,6 +259,19 @@ def _secs_for(command: object, context: CallContext) -> float:
     secs = remaining - getattr(command, "wait_ms", 0) / 1000
     margin_secs = min(secs * EARLY_SHARE, EARLY_SECS_MAX)
     return float(max(secs - margin_secs, TIMEOUT_SECS_MIN))
+
+
+def _raise_if_all_refused(reply: BatchReply) -> None:
+    """Raises a refusal if a batch has submitted no task, so that its caller cannot overlook that.
+
+    A gRPC error has no reply. A batch with an accepted task must therefore succeed, to return ids.
+    """
+    if any(is_accepted for is_accepted, _ in reply.answers):
+        return
+    refusals = [Refusal(*fields) for _, fields in reply.answers]
+    if refusals:
+        # Report the first unknown outcome, if there is one, and otherwise the first refusal.
+        raise as_exception(max(refusals, key=lambda refusal: refusal.unknown))
 
 
 def _shorter_query(row: Message, command: Any, reply: Any, count: int) -> Any:

@@ -45,6 +45,10 @@ STATUSES = {
     ErrorCode.UNAVAILABLE: 503,
     ErrorCode.DEADLINE_EXCEEDED: 503,
 }
+# The problem of a batch in which some submits have failed. Clients and proxies do not repeat a
+# request after this status, which would duplicate the accepted tasks.
+BATCH_FAILED = "BATCH_FAILED"
+BATCH_FAILED_STATUS = 422
 # Responses with these statuses always have a `Retry-After` of at least `RETRY_AFTER_SECS`.
 RETRY_STATUSES = (429, 503)
 RETRY_AFTER_SECS = 1

@@ -17,8 +17,16 @@ from functools import cache
 from typing import Any
 
 import msgspec
+from starlette.responses import Response
 
-from cluster.gateway.http.problem import problem_from
+from cluster.gateway.http.problem import (
+    BATCH_FAILED,
+    BATCH_FAILED_STATUS,
+    JSON_TYPE,
+    PROBLEM_TYPE,
+    Problem,
+    problem_from,
+)
 from cluster.gateway.rest.contents import content_text, read_content, read_payload
 from cluster.gateway.rest.fields import (
     TERM_FIELDS,
@@ -161,9 +169,13 @@ def _special_fields(shape: type) -> list[tuple[str, Kind]]:
     return [(name, kind) for name, kind in kinds if isinstance(kind, Content | Record | TermTexts)]
 
 
-def answers_text(reply: BatchReply, success_shape: Any) -> Steps[bytes]:
-    """Encodes the reply to a batch as JSON, with one answer for each member, in order."""
-    answers = []
+def batch_response(reply: BatchReply, success_shape: Any, *, submits: bool) -> Steps[Response]:
+    """Returns the response to a batch, with one answer for each member, in order.
+
+    If the batch `submits` tasks, any refused member makes the response an error. Otherwise a caller
+    that checks only the status would lose that task.
+    """
+    answers: list[dict[str, Any]] = []
     for accepted, fields in reply.answers:
         if accepted:
             # Ignore any trailing fields that `success_shape` does not have.
@@ -173,7 +185,13 @@ def answers_text(reply: BatchReply, success_shape: Any) -> Steps[bytes]:
             problem = problem_from(as_exception(Refusal(*fields)))
             answers.append({"ok": False, "error": problem.document()})
         yield
-    return msgspec.json.encode({"answers": answers})
+    errors = [answer["error"] for answer in answers if not answer["ok"]]
+    if not (submits and errors):
+        return Response(msgspec.json.encode({"answers": answers}), media_type=JSON_TYPE)
+    detail = f"{len(errors)} of {len(answers)} submits failed; the first: {errors[0]['detail']}"
+    document = Problem(BATCH_FAILED_STATUS, BATCH_FAILED, detail).document()
+    text = msgspec.json.encode({**document, "answers": answers})
+    return Response(text, BATCH_FAILED_STATUS, media_type=PROBLEM_TYPE)
 
 
 def only_answer(reply: BatchReply) -> Any:

@@ -16,7 +16,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from cluster.gateway.http.problem import JSON_TYPE, PROBLEM_TYPE
+from cluster.gateway.http.problem import BATCH_FAILED, JSON_TYPE, PROBLEM_TYPE
 from cluster.gateway.rest.dead_letters import PLACE_SIZE
 from cluster.gateway.rest.documents import (
     ENCRYPTED,
@@ -64,6 +64,7 @@ ERRORS = {
     " used for a different request.",
     413: "The body, the payload or the result is too large.",
     415: "The body is not JSON, its type does not say so, or its encoding is not supported.",
+    422: "Some submits of a batch have failed. `answers` has one entry for each, as on success.",
     429: "Too much work is waiting; `Retry-After` says when to try again.",
     431: "The header is too large.",
     503: "The cluster is temporarily unavailable; `Retry-After` says when to try again."
@@ -250,6 +251,7 @@ def _problem() -> Schema:
     """Returns the schema of an error response."""
     codes = "; ".join(f"`{code}`: {MEANINGS[code]}" for code in ErrorCode)
     codes += f"; `{NOT_ANSWERED}`: The workflow has ended or gone on without answering the signal."
+    codes += f"; `{BATCH_FAILED}`: Some submits of a batch have failed, and the others are stored."
     return {
         "type": "object",
         "description": "An error in the format of RFC 9457.",
@@ -261,6 +263,11 @@ def _problem() -> Schema:
             "unknown": {
                 "type": "boolean",
                 "description": "true: the request may have been carried out anyway",
+            },
+            "answers": {
+                "type": "array",
+                "items": {"type": "object"},
+                "description": f"With `{BATCH_FAILED}`, one reply per item",
             },
         },
         "required": ["type", "title", "status", "detail"],

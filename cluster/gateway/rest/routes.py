@@ -31,7 +31,7 @@ from cluster.gateway.http.caller import caller_of, prefix_of
 from cluster.gateway.http.problem import JSON_TYPE, BadRequest, Problem
 from cluster.gateway.rest.claims import Claims
 from cluster.gateway.rest.documents import (
-    answers_text,
+    batch_response,
     command_of,
     fields_by_name,
     only_answer,
@@ -70,7 +70,7 @@ from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, TaskqError
 from taskq.messages.flow import PutLimit
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.maps import Pair, SetKey
-from taskq.messages.schedules import PutSchedule
+from taskq.messages.schedules import BackfillSchedule, PutSchedule
 from taskq.messages.signal_keys import is_generated
 from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
@@ -382,8 +382,9 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
     body = body_of(request)
     headers = {}
     if type(reply) is BatchReply:
-        text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
-        return Response(text, media_type=JSON_TYPE)
+        member = MESSAGE_OF[route.command].member
+        submits = route.command is BackfillSchedule
+        return await body.paced(batch_response(reply, member, submits=submits))
     # The memory that was reserved for the reply is `WEIGHT` times the reply's size.
     reply_size = body.answer.reservation.size // WEIGHT
     text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), reply_size)

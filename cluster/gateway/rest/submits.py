@@ -15,10 +15,9 @@ from starlette.responses import JSONResponse, Response
 
 from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import prefix_of
-from cluster.gateway.http.problem import JSON_TYPE
 from cluster.gateway.rest import repeats
 from cluster.gateway.rest.documents import (
-    answers_text,
+    batch_response,
     command_of,
     fields_by_name,
     only_answer,
@@ -122,7 +121,7 @@ class Submits:
         else:
             batch = SubmitTasks([_without_terms(task) for task in tasks])
             reply = await self._broker.call(caller, carrying(batch, trace_context))
-        return Response(await body.paced(answers_text(reply, answer_class)), media_type=JSON_TYPE)
+        return await body.paced(batch_response(reply, answer_class, submits=True))
 
     async def _is_known(self, caller: Caller, task_id: bytes) -> bool:
         """Returns whether a task exists, according to this node's possibly outdated state."""

@@ -60,7 +60,17 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
     assert ask(submit, 409, **taken)["type"] == "ALREADY_EXISTS"
     ask(submit, 409, tasks=[{}, taken], atomic=True)
     assert len(ask("GET tasks?queue=unique")["tasks"]) == 1
-    assert [one["ok"] for one in ask(submit, tasks=[{}, taken])["answers"]] == [True, False]
+
+
+def test_a_batch_with_a_refused_task_is_an_error_with_all_answers(ask: Door) -> None:
+    ask("PUT queues/small", 204, max_waiting=1)
+    for options in ({}, {"tags": ["a"]}):
+        ask("POST queues/small/purge")
+        problem = ask("POST queues/small/tasks", 422, tasks=[options, options])
+        accepted, refused = problem["answers"]
+        assert problem["type"] == "BATCH_FAILED"
+        assert ask(f"GET tasks/{accepted['task_id']}")["state"] == "ready"
+        assert refused["error"]["type"] == "QUEUE_FULL"
 
 
 @pytest.mark.parametrize(
@@ -162,6 +172,8 @@ def test_past_due_times_are_filled_in(ask: Door) -> None:
     assert due == ["2025-01-01T01:30:00Z", "2025-01-02T01:30:00Z"]
     answers = ask("POST schedules/night/backfill", due_at=due)["answers"]
     assert [one["made"] for one in answers] == [True, True]
+    problem = ask("POST schedules/night/backfill", 422, due_at=[due[0], "2999-01-01T00:00:00Z"])
+    assert [answer["ok"] for answer in problem["answers"]] == [True, False]
     ask("DELETE schedules/night", 204)
 
 

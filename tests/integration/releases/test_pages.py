@@ -26,6 +26,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 REWORDED = {
     # The tutorial is played from after its installation.
     "pip install --quiet 'taskq": "pip install --quiet --find-links . 'taskq",
+    # The release reported success for a batch with a refused task, and for a refused row.
+    '{"answers":[{"ok":true,': '{"type":"BATCH_FAILED",...,"answers":[{"ok":true,',
+    "relay --once 2>/dev/null\nSent 0 rows.": (
+        "relay --once 2>/dev/null || echo 'Rows are stuck.'\nSent 0 rows.\nRows are stuck."
+    ),
 }
 
 # The tests that play a page or an example, below tests/integration of a release that has them.

@@ -228,6 +228,15 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
         assert client.status(task_id).state.name == "READY"
 
 
+def test_a_batch_without_an_accepted_task_fails(pb: ModuleType, stub: Any) -> None:
+    refused = pb.NewTask(queue="batch", terms={"limits": "missing"})
+    with pytest.raises(grpc.RpcError) as raised:
+        stub.Enqueue(pb.EnqueueRequest(tasks=[refused]))
+    assert raised.value.code() is grpc.StatusCode.NOT_FOUND
+    reply = stub.Enqueue(pb.EnqueueRequest(tasks=[refused, pb.NewTask(queue="batch")]))
+    assert [answer.HasField("reply") for answer in reply.answers] == [False, True]
+
+
 def test_a_task_names_the_one_ahead_in_its_lane(pb: ModuleType, stub: Any) -> None:
     terms = {"lane": "ann", "lane_concurrency": "1", "until_end": "1"}
     tasks = [pb.NewTask(queue="ordered", name=name, terms=terms) for name in "ab"]
