@@ -175,9 +175,8 @@ class Backend(BaseTaskBackend):
     def _check_size(self, size: int, connect_threshold: int) -> None:
         """Rejects oversized arguments while the transaction can still be rolled back.
 
-        Without this check, the cluster would refuse the task only after the commit. That error
-        would keep the transaction's later tasks from being submitted, or leave a refused row in the
-        outbox.
+        Without this check, the cluster would refuse the task only after the commit. The task
+        would then be missing, or remain as a refused row in the outbox.
 
         The client learns the size limit when it connects. This method opens a connection only if
         `size` exceeds `connect_threshold`.

@@ -5,14 +5,21 @@ worker uses `open_blocks` and `roll_back_to` to clean up transactions that a tas
 """
 
 import functools
+from collections import Counter
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from taskq.errors import RequestRefused, Unavailable
+
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
+
+# The refusals of the commit whose callbacks are running, or None outside `_run_commit_hooks`.
+_refusals: ContextVar[list[RequestRefused] | None] = ContextVar("taskq_refusals", default=None)
 
 
 def after_commit(action: Callable[[], None]) -> None:
@@ -20,6 +27,9 @@ def after_commit(action: Callable[[], None]) -> None:
 
     If no transaction is open, `action` is called immediately. If any transaction is rolled back,
     `action` is never called.
+
+    Django skips a commit's remaining callbacks after an exception. If the cluster refuses the
+    submit in `action`, that error is therefore raised only after all callbacks have run.
 
     Tests are an exception. Django's `TestCase` keeps a transaction open in every database and never
     commits. `captureOnCommitCallbacks` simulates a commit, but in only one database. In a test,
@@ -34,7 +44,7 @@ def after_commit(action: Callable[[], None]) -> None:
         # Call `action` if no transaction is left to wait for, apart from those of a `TestCase`.
         if all(_is_pending_in_test(other, callback) for other, callback in waiting.items()):
             waiting.clear()
-            action()
+            _call_postponing_refusal(action)
 
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block:
@@ -44,7 +54,44 @@ def after_commit(action: Callable[[], None]) -> None:
         return
     # An eager `DjangoBroker` may call a callback at once, so `waiting` must be complete by now.
     for connection, callback in list(waiting.items()):
+        connection.run_and_clear_commit_hooks = functools.partial(_run_commit_hooks, connection)
         connection.on_commit(callback)
+
+
+def _call_postponing_refusal(action: Callable[[], None]) -> None:
+    """Calls `action`, and leaves it to `_run_commit_hooks` to raise a refusal.
+
+    The errors of an outage are raised at once, because each further submit would wait in vain.
+    """
+    try:
+        action()
+    except RequestRefused as error:
+        refusals = _refusals.get()
+        if refusals is None or isinstance(error, Unavailable):
+            raise
+        refusals.append(error)
+
+
+def _run_commit_hooks(connection: BaseDatabaseWrapper) -> None:
+    """Runs a connection's `on_commit` callbacks, and then raises the first refusal, if any."""
+    refusals: list[RequestRefused] = []
+    token = _refusals.set(refusals)
+    try:
+        type(connection).run_and_clear_commit_hooks(connection)
+    except BaseException as error:
+        _note_refusals(error, refusals)
+        raise
+    finally:
+        _refusals.reset(token)
+    if refusals:
+        first, *others = refusals
+        _note_refusals(first, others)
+        raise first
+
+
+def _note_refusals(error: BaseException, refusals: list[RequestRefused]) -> None:
+    for text, count in Counter(map(str, refusals)).items():
+        error.add_note(f"{count} more of this commit's tasks could not be submitted: {text}")
 
 
 def open_blocks() -> dict[BaseDatabaseWrapper, int]:

@@ -201,3 +201,30 @@ class Schedules(SimpleTestCase):
         ]:
             with pytest.raises((TypeError, ValueError), match=text):
                 periodic(given, **options)
+
+
+class Commits(TransactionTestCase):
+    def setUp(self):
+        self.enterContext(DjangoBroker())
+        self.cluster = note.get_backend().client
+        self.cluster.create_queue("unserved", max_waiting=1)
+
+    @transaction.atomic
+    def enqueue_too_many(self, then):
+        for _ in range(3):
+            note.using(queue_name="unserved").enqueue("")
+        then()
+        with transaction.atomic():
+            note.enqueue("dropped")
+            transaction.set_rollback(True)
+
+    def test_a_full_queue_does_not_drop_the_other_tasks_of_a_commit(self):
+        with pytest.raises(taskq.QueueFull) as raised:
+            self.enqueue_too_many(then=partial(note.enqueue, "kept"))
+        assert [task.queue for task in self.cluster.tasks()] == ["unserved", "default"]
+        assert raised.value.__notes__[0].startswith("1 more")
+
+    def test_the_error_of_another_callback_names_the_refusals(self):
+        with pytest.raises(KeyError) as raised:
+            self.enqueue_too_many(then=partial(transaction.on_commit, {}.popitem))
+        assert raised.value.__notes__[0].startswith("2 more")
