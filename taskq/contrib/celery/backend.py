@@ -40,6 +40,7 @@ from taskq.contrib.celery.location import (
     Location,
     locate,
     masked,
+    outlast_outage,
     request_timeout,
     shortest,
     wait_for,
@@ -195,12 +196,16 @@ class Backend(KeyValueStoreBackend):
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
         version = self._last_written.get(key, 0)  # Version 0 requires that the key does not exist.
+
+        def store() -> KeyChanged:
+            return self._store(key, value, ttl, self._seconds(), version)
+
         while True:
-            reply = self._store(key, value, ttl, self._seconds(), version)
+            reply = outlast_outage(store)
             if reply.changed:
                 break
             # The key has another version. Read it, and retry with that version.
-            stored = self._pair(key)
+            stored = outlast_outage(partial(self._pair, key))
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
                 return result
             version = 0 if stored is None else stored.version
@@ -372,13 +377,14 @@ class Backend(KeyValueStoreBackend):
             return
         chord = self._chord(request.group, self._seconds())
         part = str_to_bytes(self.encode([request.id, state, self.encode_result(result, state)]))
+        end_member = partial(chord.end_member, request.group_index, request.id, part)
         with _too_large_fails_task():
-            all_ended = wait_for(chord.end_member(request.group_index, request.id, part))
+            all_ended = outlast_outage(lambda: wait_for(end_member()))
         if all_ended is None:
             return
         body = maybe_signature(request.chord, app=self.app)
         structure_key = self.get_key_for_chord(request.group)
-        structure = self.get(structure_key)
+        structure = outlast_outage(partial(self.get, structure_key))
         try:
             values = self._body_arguments(all_ended.parts, structure)
             with sent_once(all_ended.seed):  # Prevents a duplicate body if this member runs again.

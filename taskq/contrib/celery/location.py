@@ -10,8 +10,9 @@ The colon before the API key is optional. It makes the key look like a password,
 in its reports.
 """
 
+import logging
 import re
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from hashlib import sha256
@@ -25,6 +26,7 @@ from taskq.client.features.maps import AsyncMap
 from taskq.client.network.address import parse_url
 from taskq.client.network.tls import TlsFiles
 from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.runtime.real_sleep import real_sleep
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.limits import (
@@ -41,6 +43,10 @@ OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
 # How long a worker retries a request. The cluster detects duplicate requests for slightly longer
 # than this, so a retry never takes effect twice.
 WORKER_TIMEOUT_SECONDS = 500.0
+# The pause between two such requests, in case they fail at once.
+_OUTAGE_PAUSE_SECONDS = 1.0
+
+_log = logging.getLogger("taskq.celery")
 
 SCHEMES = ("taskq://", "taskqs://")
 
@@ -166,12 +172,31 @@ def request_timeout(seconds: float = TIMEOUT_SECONDS) -> float:
 
     A task that gave up during an outage would lose its result or the rest of its chain.
     """
+    return WORKER_TIMEOUT_SECONDS if _is_in_task() else seconds
+
+
+def outlast_outage[Reply](attempt: Callable[[], Reply]) -> Reply:
+    """Returns the result of `attempt()`. A task in a worker repeats it until an outage has ended.
+
+    The attempt must be safe to repeat. The task's time limits interrupt the wait.
+    """
+    while True:
+        try:
+            return attempt()
+        except OUTAGES as error:
+            if not _is_in_task():
+                raise
+            _log.warning("Task %s keeps waiting for the cluster: %s", current_task.name, error)
+        real_sleep(_OUTAGE_PAUSE_SECONDS)
+
+
+def _is_in_task() -> bool:
+    """Returns whether the caller is a task that a worker runs."""
     try:
-        in_worker = current_task and not current_task.request.called_directly
+        return bool(current_task) and not current_task.request.called_directly
     except SystemError:
         # `current_task` uses greenlet, which has already shut down when uWSGI stops a worker.
-        in_worker = False
-    return WORKER_TIMEOUT_SECONDS if in_worker else seconds
+        return False
 
 
 class _UrlParts(NamedTuple):

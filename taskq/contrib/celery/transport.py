@@ -24,6 +24,7 @@ from taskq.contrib.celery.location import (
     joined,
     locate,
     masked,
+    outlast_outage,
     read_options,
     request_timeout,
     split_key,
@@ -103,12 +104,16 @@ class Transport(virtual.Transport):
             self._is_closed = False
         seconds = self.session.connect_seconds
         if internals.is_connection_of_app(self.client):
-            # A running task is connecting in order to send a message. `request_timeout` gives tasks
-            # a much longer timeout, because giving up would lose that message.
-            seconds = request_timeout(seconds)
-        wait_for(_reach_leader(self.session.location, seconds), seconds)
+            # A running task is connecting in order to send a message, or to send it again after a
+            # timeout. Giving up would lose that message.
+            outlast_outage(lambda: self._connect(request_timeout(seconds)))
+        else:
+            self._connect(seconds)
         _open.add(self)
         return self
+
+    def _connect(self, seconds: float) -> None:
+        wait_for(_reach_leader(self.session.location, seconds), seconds)
 
     def close_connection(self, connection: Transport) -> None:
         _open.discard(self)

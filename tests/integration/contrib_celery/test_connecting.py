@@ -11,6 +11,7 @@ from kombu.exceptions import OperationalError
 
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
 from tests.nodes import bring_up, serving_node
+from tests.waiting import until
 
 TIMEOUT = 0.05
 NO_RETRIES = {"max_retries": 0}
@@ -34,12 +35,16 @@ def unreachable():
         yield f"taskq://127.0.0.1:{reserved.getsockname()[1]}"
 
 
-def run_as_task(app, function):
-    @app.task(shared=False, ignore_result=True)
+def outer_task(app, function):
+    @app.task(name=f"outer.{function.__name__}", shared=False, ignore_result=True)
     def outer():
         function()
 
-    outer.apply(throw=True)
+    return outer
+
+
+def run_as_task(app, function):
+    outer_task(app, function).apply(throw=True)
 
 
 def with_kombu(app, url):
@@ -117,3 +122,36 @@ def test_the_first_send_of_a_pool_process_outlasts_an_outage(tmp_path, pool_limi
         assert is_sending.wait(PATIENCE)
         bring_up(node)  # which takes much longer than the time-out
         sent.result(PATIENCE)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("in_worker")
+def test_a_task_keeps_its_message_and_its_result_through_a_long_outage(
+    tmp_path, monkeypatch, caplog
+):
+    def send():
+        app.send_task("inner", ignore_result=True)
+
+    def store():
+        app.backend.mark_as_done("id", 42)
+
+    def waiting_threads():
+        return {record.thread for record in caplog.records if "keeps waiting" in record.message}
+
+    with serving_node(tmp_path) as node, make_app(node.url) as app, ThreadPoolExecutor() as pool:
+        tasks = [outer_task(app, send), outer_task(app, store)]
+        tasks[0].apply(throw=True)  # opens the connection
+        node.kill()
+        with monkeypatch.context() as patch:
+            patch.setattr("taskq.contrib.celery.location.WORKER_TIMEOUT_SECONDS", TIMEOUT)
+            runs = [pool.submit(task.apply, throw=True) for task in tasks]
+            try:
+                until(lambda: len(waiting_threads()) == 2, within_secs=PATIENCE)
+            finally:
+                patch.undo()
+                bring_up(node)
+        for run in runs:
+            run.result(PATIENCE)
+        assert app.AsyncResult("id").result == 42
+        with app.connection_for_read() as connection:
+            assert connection.default_channel.queue_declare("celery").message_count == 2
