@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from taskq.cli import exits
 from taskq.cli.command import DURATION, CommandGroup, Failure, confirm, json_option, url_option
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
@@ -85,7 +86,7 @@ def _opened(url: str) -> Iterator[Database]:
     metavar="URL",
     help=f"{_DATABASE_HELP} May be repeated.",
 )
-@click.option("--once", is_flag=True, help="Send the existing rows, then exit.")
+@click.option("--once", is_flag=True, help="Send the existing rows; exit with 1 if any is stuck.")
 @max_age_option("--max-age")
 @click.option(
     "--poll",
@@ -123,6 +124,12 @@ def relay_command(
                 time.sleep(60)
     count = sum(relay.sent_count for relay in relays)
     print_answer({"sent": count}, f"Sent {counted(count, 'row')}.", as_json)
+    if once:
+        stuck_states = (RowState.WAITING, RowState.REFUSED)
+        stuck_count = sum(relay.census[state].rows for relay in relays for state in stuck_states)
+        if stuck_count:
+            note(f"{counted(stuck_count, 'row')} could not be sent. See `taskq outbox list`.")
+            raise click.exceptions.Exit(exits.FAILED)
 
 
 @outbox_command.command("list")

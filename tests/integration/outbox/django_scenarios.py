@@ -189,7 +189,8 @@ def test_the_result_of_a_refused_row_tells_why(monkeypatch):
     monkeypatch.setattr(after_commit, "_begin", lambda *_: None)
     result = mail.enqueue("ann")
     OutboxRow.objects.update(added_ms=0)
-    call_command("taskq_outbox", "relay", "--once")
+    with pytest.raises(SystemExit, match="1"):
+        call_command("taskq_outbox", "relay", "--once")
     with pytest.raises(TaskResultDoesNotExist, match="outbox was refused: the row is older"):
         result.refresh()
 

@@ -38,7 +38,7 @@ def test_an_explicit_max_age_holds(shop, db, url):
     add(shop, db, "late")
     make_older(url, 2)
     relay = ["outbox", "relay", "--once", "--database", url, "--url", shop.broker.url]
-    assert run([*relay, "--max-age", "1d"]) == 0
+    assert run([*relay, "--max-age", "1d"]) == 1
     assert (shop.run(), states(url)) == ([], [REFUSED])
     assert run(["outbox", "retry", "--all", "--database", url]) == 0
     assert (shop.drain(url), shop.run()) == (1, ["late"])
