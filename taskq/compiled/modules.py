@@ -16,10 +16,10 @@ _PACKAGES = {
     "taskq.machine.flow.lines": (
         "blocks gates line memory rates records reservations shares slots traffic waits"
     ),
-    "taskq.machine.live": "moves names queue ready ready_times state worker",
+    "taskq.machine.live": "moves names queue ready ready_times state usage worker",
     "taskq.machine.maps": "changes memory",
     "taskq.machine.records": "due entry id_records id_sets keys position record sorted_keys",
-    "taskq.machine.rules": "advance claim ending outcome removal submit",
+    "taskq.machine.rules": "advance capacity claim ending legacy outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
     "taskq.machine.steps": "children feature memory questions records runs waking",
     "taskq.machine.store": (

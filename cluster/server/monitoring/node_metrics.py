@@ -19,8 +19,8 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from cluster.server.connections.tcp import BrokerServer
-from cluster.server.monitoring.cap_refusals import CapRefusals
 from cluster.server.monitoring.http_port import Page
+from cluster.server.monitoring.refusals import Refusals
 from cluster.server.monitoring.state_metrics import TaskMetrics, WebhookBacklog, cumulative
 from cluster.server.requests.counters import LATENCY_BOUNDS
 from cluster.server.requests.replica import ReplicaPort
@@ -46,9 +46,9 @@ class Metrics:
         self.registry.register(MemberMetrics(replica.cluster_status))
         self.registry.register(self._tasks)
         self.registry.register(WebhookBacklog(replica))
-        cap_refusals = CapRefusals(replica)
-        server.dispatcher.full_queues.on_cap_refusals = cap_refusals.add
-        self.registry.register(cap_refusals)
+        refusals = Refusals(replica)
+        server.dispatcher.full_queues.on_refusals = refusals.add
+        self.registry.register(refusals)
         ProcessCollector(registry=self.registry)
         GCCollector(registry=self.registry)
         self._scrape_lock = asyncio.Lock()

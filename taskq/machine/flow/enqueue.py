@@ -41,10 +41,10 @@ from taskq.machine.flow.webhooks import keep_webhook_queue
 from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.state import State
 from taskq.machine.rules.cancel import cancel
+from taskq.machine.rules.capacity import RETRY_AFTER_MS
 from taskq.machine.rules.ending import REPLACED_BY, cancel_waiting
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.rules.submit import (
-    RETRY_AFTER_MS,
     add_task,
     count_submitted,
     why_held_back,
@@ -146,7 +146,7 @@ def enqueue_one(
 
     - `raw_terms`: the terms as the client sent them.
     - `may_join`: if false, the submit creates a task even if its unique key is taken.
-    - `needs_room`: if false, the capacity of the queue and the cluster is not checked.
+    - `needs_room`: if false, the capacity of the queue is not checked.
 
     Besides the refusals of a plain submit, this returns `NOT_FOUND` for an unknown limit, and
     `ALREADY_EXISTS` for a unique key that is taken.

@@ -14,8 +14,8 @@ from taskq.machine.flow.debounce import take_content
 from taskq.machine.flow.repeats import keep_joined
 from taskq.machine.flow.unique import Hold, key_is_taken, newest_waiting, save_hold
 from taskq.machine.live.state import State
+from taskq.machine.rules.capacity import why_full
 from taskq.machine.rules.schedule import set_due
-from taskq.machine.rules.submit import why_full
 from taskq.machine.store.task import BY_ELAPSED, SCHEDULED, Draft, Task
 from taskq.messages.flow import Enqueued
 from taskq.messages.terms import NO_TERMS, REFUSE, REPLACE, terms_size
@@ -52,7 +52,7 @@ def _renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Re
     head_size = new.head_size - terms_size(terms) + terms_size(task.terms or NO_TERMS)
     growth = new.payload_size + head_size - task.payload_size - task.head_size
     if growth > 0:
-        refusal = why_full(state, count=0, size=growth)
+        refusal = why_full(state, task.queue, task.name, count=0, size=growth, delayed=False)
         if refusal is not None:
             return refusal
     take_content(state, task, draft, head_size)

@@ -5,7 +5,8 @@ is submitted in the same log entry that ends the original task, so a crash canno
 
 A *receiver* is the host and port of a webhook URL. From feature level 3 on, each receiver is a
 separate lane (tenant) of that queue, and its backlog is bounded. A delivery beyond the bound
-becomes a dead letter at once, so that an operator can see and redrive it.
+becomes a dead letter at once, so that an operator can see and redrive it. The size of these dead
+letters is bounded too (`is_surplus_delivery` in `rules/capacity.py`).
 """
 
 import json
@@ -27,6 +28,7 @@ from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import made_id
+from taskq.machine.rules.capacity import WEBHOOK_SHARE_DIVISOR
 from taskq.machine.rules.ending import finish, leave_waiting
 from taskq.machine.rules.submit import add_task
 from taskq.machine.store.task import DEAD, Draft, Task, shown
@@ -40,8 +42,6 @@ _ORIGIN = re.compile(rb"(https?)://([!-~]*?)\.?(?::([0-9]{1,5}))?(?:[/?#]|\Z)")
 _DEFAULT_PORTS: Final = {b"http": 80, b"https": 443}
 # The lane that further receivers share once `RECEIVER_COUNT_MAX` receivers have lanes.
 OTHER_RECEIVERS: Final = "other receivers"
-# One receiver's deliveries may take up `queue_bytes_threshold / _BYTES_DIVISOR` bytes.
-_BYTES_DIVISOR: Final = 16
 
 
 def keep_webhook_queue(state: State) -> Refusal | None:
@@ -74,7 +74,7 @@ def note_end(state: State, task: Task, url: str) -> None:
 def submit_notices(state: State) -> None:
     """Submits a delivery for each prepared notice. Called at the end of a log entry.
 
-    The cluster's capacity is not checked, because each delivery takes the place of an ended task.
+    The queue's capacity is not checked, because each delivery takes the place of an ended task.
     """
     flow = state.memory(Flow)
     notices = flow.notices
@@ -125,8 +125,9 @@ def _add_to_lane(state: State, draft: Draft, queue: Queue, receiver: str) -> Non
         leave_waiting(state, task)
         finish(state, task, DEAD, f"WEBHOOK_BACKLOG: too many deliveries to {receiver} are waiting")
         state.tasks.save(task)
-        flow.overflow_count += 1
-        flow.overflow_receiver = receiver
+        if task.state == DEAD:  # Otherwise `finish` has discarded it.
+            flow.overflow_count += 1
+            flow.overflow_receiver = receiver
 
 
 def _has_room(state: State, backlog: int, total_backlog: int, size: int) -> bool:
@@ -136,7 +137,7 @@ def _has_room(state: State, backlog: int, total_backlog: int, size: int) -> bool
     still has a small guaranteed share, so that unreachable receivers cannot crowd out working ones.
     """
     settings = state.settings
-    count_max_by_size = max(1, settings.queue_bytes_threshold // _BYTES_DIVISOR // size)
+    count_max_by_size = max(1, settings.queue_bytes_threshold // WEBHOOK_SHARE_DIVISOR // size)
     count_max = min(settings.queue_depth_threshold, count_max_by_size)
     if backlog >= count_max:
         return False

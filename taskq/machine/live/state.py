@@ -18,6 +18,7 @@ from taskq.machine.live.feature import Asked, Feature, FlowHooks, OutputHooks, S
 from taskq.machine.live.large_tasks import LargeTasks
 from taskq.machine.live.names import TaskNames
 from taskq.machine.live.queue import Queues
+from taskq.machine.live.usage import Usage
 from taskq.machine.live.wait_index import WaitIndex
 from taskq.machine.live.worker import Workers
 from taskq.machine.records import keys
@@ -104,6 +105,7 @@ class State:
         "steps",
         "tasks",
         "token",
+        "usage",
         "view",
         "waits",
         "wall",
@@ -148,6 +150,7 @@ class State:
 
         # Queues, workers and tasks.
         self.queues = Queues(view)
+        self.usage = Usage(view)
         self.workers = Workers(view)
         self.tasks = TaskStore(
             view,
@@ -346,6 +349,9 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
         if state.names is not None and not any(state.counters.states):
             # There are no existing tasks to add to the counts by task name.
             state.names.begin_empty()
+        tasks = state.counters.by_state
+        if state.runs(levels.QUEUE_SHARES) and not (tasks.waiting or tasks.dead):
+            state.usage.cover_up_to(None)  # There are no existing tasks to count.
     return Done()
 
 

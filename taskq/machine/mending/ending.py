@@ -39,6 +39,9 @@ def end_without_payload(state: State, task_id: bytes, losses: Losses) -> None:
         task.reason = f"{PAYLOAD_LOST_REASON}. It had died of: {task.reason}"[:REASON_SIZE_MAX]
     else:
         _make_dead(state, task, PAYLOAD_LOST_REASON)
+    if task.state != DEAD:  # `finish` has discarded a webhook delivery
+        losses.add(task, "is cancelled; its payload is lost")
+        return
     _disarm(state, task)
     losses.add(task, "is a dead letter; its payload is lost")
 
@@ -84,7 +87,9 @@ def _make_dead(state: State, task: Task, reason: str) -> None:
 def _disarm(state: State, task: Task) -> None:
     """Keeps a dead task from running with its stand-in, under the rules of every release."""
     # Large stand-ins would make retention delete other dead letters.
-    state.counters.dead_size += len(LOST_PAYLOAD) - task.payload_size
+    growth = len(LOST_PAYLOAD) - task.payload_size
+    state.counters.dead_size += growth
+    state.usage.add_dead_size(task, growth)
     state.tasks.replace_payload(task, LOST_PAYLOAD)
     # A redriven dead letter has the TTL that was left, so it expires instead of reaching a worker.
     # A workflow with pending undos must reach one. Its function fails on the stand-in.

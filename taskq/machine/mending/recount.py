@@ -19,9 +19,10 @@ from taskq.machine.records import keys
 from taskq.machine.records.due import SPARED
 from taskq.machine.records.id_records import split_ids
 from taskq.machine.records.record import pack, unpack
+from taskq.machine.rules.capacity import count_dead
 from taskq.machine.rules.ending import count_if_large
 from taskq.machine.rules.schedule import wait_until
-from taskq.machine.settings import load_settings
+from taskq.machine.settings import UNLIMITED, load_settings
 from taskq.machine.store.counters import TOTALS, Counters
 from taskq.machine.store.tag_index import tag_records
 from taskq.machine.store.task import (
@@ -58,6 +59,7 @@ _DERIVED: Final = (
     keys.WAITS,
     keys.NAME,
     keys.NAMED_TO,
+    keys.USAGE,
     keys.FORMER_WORKER,
 )
 # Lost records may have used sequence numbers beyond those that are still known.
@@ -79,6 +81,7 @@ def strip(records: StoredState, moment: Moment, losses: Losses) -> list[bytes]:
     elapsed = _reset_clocks(records, moment)
     _reset_queues(records, losses)
     _reset_counters(records)
+    _reset_usage(records)
     _renew_forgotten_ids(records, elapsed)
     recount_workflows(records, losses)
     recount_flow(records, losses, elapsed)
@@ -131,6 +134,21 @@ def _reset_counters(records: StoredState) -> None:
     records.put(keys.COUNTERS, pack(Counters(None).states, *durations, 0, 0, 0, totals))
 
 
+def _reset_usage(records: StoredState) -> None:
+    """Lets `enter` count each task for its queue, if the feature level has such counts.
+
+    Otherwise, the older limits of the whole cluster would apply to the log entries that follow, and
+    could refuse acknowledged submits. So could the default sizes, if the settings are lost.
+    """
+    level, _ = load_level(records.get(keys.LEVEL))
+    if level < levels.QUEUE_SHARES:
+        return
+    records.put(keys.USAGE, pack(None))
+    if records.get(keys.SETTINGS) is None:
+        sizes = [("dead_size_max", UNLIMITED), ("queue_bytes_threshold", UNLIMITED)]
+        records.put(keys.SETTINGS, pack(sizes))
+
+
 def _renew_forgotten_ids(records: StoredState, elapsed: int) -> None:
     """Remembers each surviving id of a removed task for one more deduplication window."""
     until = elapsed + load_settings(records.get(keys.SETTINGS)).dedup_window_ms
@@ -164,6 +182,7 @@ def _enter_ended(state: State, task: Task) -> None:
     ended = state.age_time(task.ended_ms, task.ended_wall)
     if task.state == DEAD:
         counters.dead_size += task.size
+        count_dead(state, task)
         state.queues.of(task).moved(task.priority, NEW, DEAD)
         state.indices[keys.DEAD].add(ended + (SPARED if task.is_dead_with_undos else 0), task.id)
     else:

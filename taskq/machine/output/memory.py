@@ -27,7 +27,7 @@ from taskq.machine.records.due import DueIndex
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.counters import OutputCounts
-from taskq.machine.store.task import OPEN, Task
+from taskq.machine.store.task import DEAD_LETTER, OPEN, Task
 
 HEAD: Final = keys.OUTPUT_COUNTS  # b"E": the heads share this prefix with the counters.
 PART: Final = b"Q"
@@ -160,6 +160,8 @@ class Outputs:
         head.phase = phase
         head.counted = head.size
         state.output_counts.sizes[phase] += head.counted
+        if phase == DEAD_LETTER:
+            state.usage.add_dead_size(task, head.counted)
         write(HEAD + task.id, head.encode())
         if phase == OPEN:
             self.recent[task.id] = head
@@ -182,4 +184,6 @@ class Outputs:
         """Removes a head from the cache, and its bytes from the counters."""
         self.recent.pop(task.id, None)
         state.output_counts.sizes[head.phase] -= head.counted
+        if head.phase == DEAD_LETTER:
+            state.usage.add_dead_size(task, -head.counted)
         state.output_counts.is_changed = True

@@ -57,6 +57,7 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     9 ...                          suspended workflows by what they wait for (`wait_index.py`)
     A <queue> 00 <name>            the counts and run times of a task name (`live/names.py`)
     B                              the progress of adding older tasks to `A`
+    + ...                          the bytes of each task name's dead letters (`live/usage.py`)
 """
 
 from struct import Struct
@@ -98,6 +99,7 @@ TAGGED: Final = b"G"
 WAITS: Final = b"9"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
+USAGE: Final = b"+"
 PAGE: Final = b"{"
 PAGE_PAYLOADS: Final = b"~"
 OPEN_PAGE: Final = b"}"

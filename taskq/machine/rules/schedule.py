@@ -5,7 +5,7 @@ tasks scheduled for a date use the wall time. The `Advance` command calls `promo
 tasks ready. An operator can also start a task early (`end_wait`).
 
 From feature level 4 on, a task that is scheduled more than 30 minutes ahead counts as *delayed*
-until it is ready. Delayed tasks have separate capacity limits (see `submit.py`).
+until it is ready. Delayed tasks have separate capacity limits (see `capacity.py`).
 """
 
 from taskq import levels
@@ -66,10 +66,12 @@ def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
 
 def _count_delayed(state: State, task: Task, size: int) -> None:
     """Updates a task's share of the delayed counts. A `size` of 0 means that it is not delayed."""
-    if task.delayed_size:
-        state.counters.delayed -= 1
-    if size:
-        state.counters.delayed += 1
+    change = (1 if size else 0) - (1 if task.delayed_size else 0)
+    state.counters.delayed += change
+    if change and state.usage.covers(task.id):
+        queue = state.queues.of(task)
+        queue.delayed += change
+        queue.touch()
     state.counters.delayed_size += size - task.delayed_size
     task.delayed_size = size
 

@@ -40,7 +40,7 @@ from taskq.machine.steps.records import (
     timer_key_suffix,
 )
 from taskq.machine.store.counters import StepCounts
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HAS_STEPS, Task
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, DEAD_LETTER, HAS_STEPS, Task
 from taskq.messages.steps import READ_NAME_COUNT_MAX, SEPARATOR, is_key_note, is_turn_note
 from taskq.messages.undos import serial_of
 
@@ -149,6 +149,10 @@ class Workflows:
         """Changes the phase, which selects the size limit that a task's steps count towards."""
         state.step_counts.add_size(head.phase, -head.whole_size)
         state.step_counts.add_size(phase, head.whole_size)
+        if head.phase == DEAD_LETTER:
+            state.usage.add_dead_size(task, -head.whole_size)
+        if phase == DEAD_LETTER:
+            state.usage.add_dead_size(task, head.whole_size)
         head.phase = phase
 
     def save(self, state: State) -> None:
@@ -237,7 +241,7 @@ class Workflows:
         _note_failure(state, head, resolved)
         growth = size_of(resolved) - size_of(step)
         head.size += growth
-        state.step_counts.add_size(head.phase, growth)
+        count_step_bytes(state, head, growth)
 
     def change(self, state: State, head: StepsHead, step: StoredStep, **fields: Any) -> None:
         """Updates a signal or an open timer without changing its position.
@@ -312,6 +316,15 @@ class Workflows:
             self.add_chore(state, head)
 
 
+def count_step_bytes(state: State, head: StepsHead, growth: int) -> None:
+    """Adds a change in the size of a task's steps to the totals that limits apply to."""
+    state.step_counts.add_size(head.phase, growth)
+    if head.phase == DEAD_LETTER and state.usage.covers(head.id):
+        task = state.tasks.load(head.id)
+        assert task is not None, "the steps of a dead task without that task"
+        state.usage.add_dead_size(task, growth)
+
+
 def is_exempt(state: State, kind: str, name: str) -> bool:
     """Returns whether a step is a note that does not count towards the step limit."""
     if is_key_note(kind, name) and state.runs(levels.KEPT_KEYS):
@@ -339,7 +352,7 @@ def _count_step(state: State, head: StepsHead, step: StoredStep, sign: int) -> N
             head.start_count += sign
             if state.runs(levels.BACKLOG_STAYS):
                 _count_start(head, step.name.partition(SEPARATOR)[0], sign, size)
-    state.step_counts.add_size(head.phase, size)
+    count_step_bytes(state, head, size)
 
 
 def _count_start(head: StepsHead, name: str, sign: int, size: int) -> None:

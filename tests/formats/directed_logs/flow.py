@@ -157,3 +157,20 @@ def debounce_of_a_schedule_makes_the_first_lane(log):
     log.apply(schedules.PutSchedule("hourly", QUEUE, TASK_NAME, every_ms=3_600_000, terms=terms))
     log.apply(schedules.TriggerSchedule("hourly", log.new_id()))
     log.start()
+
+
+@reaches("QUEUE_SHARES", level=6)
+def full_queue_refuses_the_tasks_of_another(log):
+    log.configure(queue_depth_threshold=1, queue_bytes_threshold=2_000)
+    log.submit("imports")
+    log.submit()
+    log.submit("imports", delay_ms=3_600_000, payload=bytes(1_000))
+    log.submit(delay_ms=3_600_000)
+
+
+@reaches("QUEUE_SHARES", level=6)
+def dead_letters_exceed_the_bytes_of_waiting_tasks(log):
+    log.configure(queue_bytes_threshold=2_000)
+    for _ in range(3):
+        log.kill(log.start(payload=bytes(1_000), terms={"notify": "https://hooks.example/"}))
+    log.apply(commands.Retain())

@@ -118,9 +118,10 @@ async def test_a_silent_connection_is_closed_in_time(tmp_path: Path) -> None:
 async def test_a_task_too_many_is_refused(tmp_path: Path) -> None:
     async with running(tmp_path, {"broker.queue_depth_threshold": 2}) as node:
         await node.client.submit("a")
-        await node.client.submit("b", delay=1000)
+        await node.client.submit("a", delay=1000)
         with pytest.raises(QueueFull):
-            await node.client.submit("c")
+            await node.client.submit("a")
+        await node.client.submit("b")
 
 
 @acts("broker.queue_bytes_threshold")

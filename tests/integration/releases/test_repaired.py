@@ -10,7 +10,7 @@ from tests.integration.storage.test_mending import StoppedBroker, payload_of, ru
 
 @pytest.mark.slow
 def test_the_previous_release_serves_a_recounted_state(tmp_path, variables_of):
-    broker = StoppedBroker(tmp_path / "data")
+    broker = StoppedBroker(tmp_path / "data", level=6)
     broker.submit(1, 2, 3)
     broker.shorten_log()
     broker.overwrite(keys.READY)

@@ -23,7 +23,17 @@ from cluster.storage.log.log_records import LogBatch
 from cluster.storage.state.state_store import StateStore
 from taskq.cli.main import cli
 from taskq.client.worker_session import completed
-from taskq.commands import CancelTask, ClaimTask, RaiseLevel, RedriveDead, SubmitTask, TaskResult
+from taskq.commands import (
+    CancelTask,
+    ClaimTask,
+    Configure,
+    RaiseLevel,
+    RedriveDead,
+    SubmitTask,
+    TaskResult,
+)
+from taskq.levels import LEVEL_FLOOR, LEVEL_MAX
+from taskq.machine.live.usage import dead_size_key
 from taskq.machine.mending.ending import PAYLOAD_LOST_REASON
 from taskq.machine.mending.workflows import CHILD_LOST_ERROR, STEPS_LOST_REASON
 from taskq.machine.records import keys
@@ -45,7 +55,6 @@ from tests.integration.storage import damage
 from tests.integration.storage.damaged_broker import NODE_ID, accept
 from tests.nodes import serving_node
 
-LEVEL = 6
 WALL_MS = 1_800_000_000_000
 WORKER = b"w" * 16
 
@@ -61,12 +70,13 @@ def payload_of(number):
 class StoppedBroker:
     """Writes a data folder as a broker would, one entry at a time."""
 
-    def __init__(self, path):
+    def __init__(self, path, level=LEVEL_MAX):
         self.path = path
+        self._level = level
         self._claim_count = 0
         with self._open() as (log, _):
             log.write(LogBatch(entries=[(1, 0, NO_OP)], term=1))
-        self.apply(RaiseLevel(LEVEL))
+        self.apply(RaiseLevel(self._level))
 
     @contextmanager
     def _open(self):
@@ -89,7 +99,7 @@ class StoppedBroker:
         """Logs and applies one entry, and returns the last reply."""
         with self._caught_up() as (log, applier):
             index = log.last_index + 1
-            entry = encode_entry(index, WALL_MS + index, commands, LEVEL)
+            entry = encode_entry(index, WALL_MS + index, commands, self._level)
             log.write(LogBatch(entries=[(index, 1, REGULAR + entry)]))
             reply = applier.machine.reply(applier.apply(entry).results[-1])
             applier.applied(index, 1, None)
@@ -107,8 +117,8 @@ class StoppedBroker:
 
     def shorten_log(self):
         """Drops the entries that the state includes, except for two without commands."""
-        self.apply(RaiseLevel(LEVEL))
-        self.apply(RaiseLevel(LEVEL))
+        self.apply(RaiseLevel(self._level))
+        self.apply(RaiseLevel(self._level))
         with self._open() as (log, state):
             log.write(LogBatch(drop_below=state.index - 1))
 
@@ -281,6 +291,43 @@ def test_a_lost_index_loses_no_task_and_keeps_the_order(broker):
 
     assert listed(repair(broker.path, accept)) == []
     assert [task.task_id for task in broker.claim(3)] == [id_of(3), id_of(1), id_of(2)]
+
+
+def test_a_recount_at_the_floor_writes_no_record_of_a_later_level(tmp_path):
+    broker = StoppedBroker(tmp_path / "data", LEVEL_FLOOR)
+    broker.submit(1, 2)
+    broker.shorten_log()
+    broker.overwrite(keys.READY)
+
+    assert listed(repair(broker.path, accept)) == []
+    assert broker.record(keys.USAGE) is None
+
+
+def test_a_recount_restores_the_dead_bytes_of_a_workflow(broker):
+    broker.submit(1)
+    [run] = broker.claim()
+    broker.apply(PutSteps(run.task_id, run.token, [StepResult("charge", value=bytes(500))]))
+    broker.apply(TaskResult(run.task_id, run.token, False, error="oops", retry=False))
+    key = dead_size_key("q", "")
+    before = broker.record(key)
+    broker.shorten_log()
+    broker.overwrite(keys.USAGE + b"q")
+
+    assert listed(repair(broker.path, accept)) == []
+    assert before is not None
+    assert broker.record(key) == before
+
+
+def test_after_a_recount_a_full_queue_refuses_no_logged_submit_of_another(broker):
+    broker.apply(Configure({"queue_depth_threshold": 2}))
+    broker.submit(1, 2)
+    broker.shorten_log()
+    broker.apply(SubmitTask(id_of(3), "other"), is_stored=False)
+    broker.overwrite(keys.READY)
+
+    repair(broker.path, accept)
+
+    assert broker.task(3).state == READY
 
 
 def test_a_task_whose_head_is_lost_is_listed(broker):

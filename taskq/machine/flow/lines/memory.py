@@ -94,7 +94,7 @@ class Flow:
         self.name_share: int = 0 if record is None else unpack(record)[0]
         self.held_names: dict[str, dict[str, KindsOfName]] = {}  # By task name, then by queue.
         self.held_counts: dict[str, int] = {}  # Held workflows by queue. The key "" has the total.
-        self.held_size = 0  # The bytes of all held workflows.
+        self.held_sizes: dict[str, int] = {}  # Their bytes, with the same keys.
 
         # A starved line asks for a reservation, which keeps capacity free (`reservations.py`).
         self.asking: dict[str, list[int]] = {}  # The sorted numbers of such lines, by queue.
@@ -268,8 +268,10 @@ class Flow:
         self._count_held(line.name.queue, sign, growth)
 
     def _count_held(self, queue: str, count: int, size: int) -> None:
-        self.held_size += size
-        for key in ("", queue):  # The total of all queues, and the count of this queue.
+        for key in ("", queue):  # The total of all queues, and that of this queue.
+            total_size = self.held_sizes.pop(key, 0) + size
+            if total_size:
+                self.held_sizes[key] = total_size
             total = self.held_counts.pop(key, 0) + count
             if total:
                 self.held_counts[key] = total

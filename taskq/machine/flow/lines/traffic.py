@@ -175,7 +175,7 @@ def release_held(state: State, task: Task) -> None:
 
 
 def held_totals(state: State, queue: str) -> tuple[int, int]:
-    """Returns (number of held workflows in this queue, bytes of held workflows in all queues).
+    """Returns the number and the bytes of the held workflows in a queue, or in all queues for "".
 
     Both are 0 while workflow storage has space. Any workflows that remain in held lines then count
     as ordinary waiting tasks.
@@ -183,7 +183,7 @@ def held_totals(state: State, queue: str) -> tuple[int, int]:
     flow = state.memory(Flow)
     if not flow.name_share:
         return 0, 0
-    return flow.held_counts.get(queue, 0), flow.held_size
+    return flow.held_counts.get(queue, 0), flow.held_sizes.get(queue, 0)
 
 
 def line_up(state: State, task: Task) -> None:

@@ -201,7 +201,8 @@ def test_delayed_tasks_have_a_bound_of_their_own(runs, far):
     assert runs.machine.state.counters.delayed == 0
 
 
-def test_delayed_tasks_leave_bytes_for_the_others(runs):
+def test_below_level_7_delayed_tasks_leave_bytes_for_the_others():
+    runs = Runs(level=6)
     runs.configure(queue_bytes_threshold=2_000)
     answers = [runs.submit(bytes(1_000), delay_ms=ms) for ms in (HOUR, HOUR, 0, 0)]
     assert list(map(code, answers)) == [None, FULL, None, FULL]
@@ -359,5 +360,5 @@ def test_all_work_ends_under_every_bound(seed):
             break
     assert runs.stats().states["completed"] == 60
     flow = runs.machine.state.memory(Flow)
-    assert not any([flow.lines, flow.held_names, flow.held_counts, flow.held_size])
+    assert not any([flow.lines, flow.held_names, flow.held_counts, flow.held_sizes])
     assert name_size(runs.view, "q", "flow") == 0

@@ -22,11 +22,14 @@ class FullQueue:
         self.replica = self.rig.replica
         self.peer = self.rig.peer()
         self.counted: list[dict[str, int]] = []
-        self.rig.server.dispatcher.full_queues.on_cap_refusals = self.counted.append
+        self.rig.server.dispatcher.full_queues.on_refusals = self._count
         self.peer.ask(commands.PutQueue("q", max_waiting=cap))
         for number in range(1, cap + 2):
             self.peer.ask(submit(number))
         self.replica.entries.clear()
+
+    def _count(self, by_queue) -> None:
+        self.counted.append({name: refused.task_count for name, refused in by_queue.items()})
 
     def make_room(self, count: int) -> None:
         self.peer.ask(claim(max_tasks=count))

@@ -2,7 +2,7 @@
 
 from structlog.testing import capture_logs
 
-from cluster.server.monitoring.cap_refusals import LOGGED_QUEUE_COUNT_MAX, CapRefusals
+from cluster.server.monitoring.refusals import LOGGED_QUEUE_COUNT_MAX, Refusals
 from taskq import commands
 from taskq.messages.flow import Enqueue, NewTask
 from tests.unit.server.rig import Rig, submit, task_id
@@ -15,8 +15,8 @@ def counts_of(refusals):
 
 async def test_each_queue_has_a_count_and_the_log_sums_up():
     rig = Rig()
-    refusals = CapRefusals(rig.replica)
-    rig.server.dispatcher.full_queues.on_cap_refusals = refusals.add
+    refusals = Refusals(rig.replica)
+    rig.server.dispatcher.full_queues.on_refusals = refusals.add
     peer = rig.peer()
     peer.ask(commands.PutQueue("plain", max_waiting=1))
     peer.ask(commands.PutQueue("lanes", lane_max_waiting=1))
@@ -35,7 +35,7 @@ async def test_each_queue_has_a_count_and_the_log_sums_up():
 
 async def test_many_queues_share_a_line():
     rig = Rig()
-    refusals = CapRefusals(rig.replica)
+    refusals = Refusals(rig.replica)
     peer = rig.peer()
     names = [f"q{number}" for number in range(LOGGED_QUEUE_COUNT_MAX + 3)]
     for name in names:
