@@ -102,7 +102,7 @@ def count(default: int | None, about: str, least: int, most: int, unit: str = ""
     return _field(default, about, allowed, unit, ge=least, le=most)
 
 
-def size(default: int, about: str, least: int, most: int) -> Any:
+def size(default: int | None, about: str, least: int, most: int) -> Any:
     """Declares a size in bytes, which users may write with a unit."""
     bounds = f"from {format_size(least)} to {format_size(most)}"
     return _field(default, about, f"a size {bounds}, such as 1048576 or 1MiB", "bytes", least, most)

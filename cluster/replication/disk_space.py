@@ -47,6 +47,7 @@ class DiskSpace:
         # Called with the error that `check` raises.
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
         self.on_change: Callable[[], None] = lambda: None  # called when `is_full` changes
+        self.on_regular_look: Callable[[], None] = lambda: None  # called once a second
         self.reserve_bytes = reserve_bytes
         # Returns the bytes that were accepted but are not written yet. They count as used.
         self.owed: Callable[[], int] = lambda: 0
@@ -125,6 +126,7 @@ class DiskSpace:
         while True:
             await asyncio.sleep(LOOK_SECS)
             self.look()
+            self.on_regular_look()
             try:
                 self._check()
             except StorageFailed as error:

@@ -29,7 +29,7 @@ from taskq.machine.rules.schedule import set_due
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.selection import TaskSelection
-from taskq.machine.settings import Settings
+from taskq.machine.settings import UNLIMITED, Settings
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
@@ -104,7 +104,11 @@ class Engine:
         self._claims: dict[WaitingRequest, None] = {}
         self._queries: dict[WaitingRequest, None] = {}
         size_max = CONTENT_SIZE_DEFAULT
-        defaults = Settings(payload_size_max=size_max, result_size_max=size_max).as_map()
+        # As on a node, dead letters are not deleted for their size. A queue's bytes cannot follow a
+        # disk here, so they keep the fixed default.
+        defaults = Settings(
+            payload_size_max=size_max, result_size_max=size_max, dead_size_max=UNLIMITED
+        ).as_map()
         for name in settings:
             if name not in defaults:
                 raise ValueError(f"settings: {name!r} is not one of {', '.join(sorted(defaults))}")

@@ -43,7 +43,7 @@ DEFAULTS = {
     "broker.port": 6379,
     "broker.max_connections": 1000,
     "broker.queue_depth_threshold": 100_000,
-    "broker.queue_bytes_threshold": 2**30,
+    "broker.queue_bytes_threshold": None,
     "broker.delayed_max": None,
     "broker.suspended_max": 2_000_000,
     "broker.steps_max_bytes": 2**31,
