@@ -1,7 +1,7 @@
-"""Finds the ports and file locks that a worker's processes hold.
+"""Finds the ports and file locks that the processes of a worker or a web server hold.
 
 To reload an app, `taskq up` starts a second worker while the first is still running. That start can
-fail if the first worker holds a port or a lock.
+fail if the first worker holds a port or a lock. It also looks up where its web server listens.
 
 This module reads Linux's /proc, so it finds nothing on other systems.
 """
@@ -9,6 +9,8 @@ This module reads Linux's /proc, so it finds nothing on other systems.
 import contextlib
 import os
 import re
+import socket
+import struct
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from pathlib import Path
@@ -24,8 +26,22 @@ _LOCK_WAIT = re.compile(r"-> \w+ +\w+ +\w+ +(\d+) \w+:\w+:(\d+) ")
 _TCP_ADDRESS_COLUMN = 1
 _TCP_STATE_COLUMN = 3
 _TCP_INODE_COLUMN = 9
+_UNIX_FLAGS_COLUMN = 3
+_UNIX_TYPE_COLUMN = 4
 _UNIX_INODE_COLUMN = 6
 _TCP_LISTENING = "0A"
+_UNIX_LISTENING = "00010000"
+_UNIX_STREAM = "0001"
+
+# A TCP port, or the name of a Unix socket.
+type Address = int | str
+
+
+class Endpoint(NamedTuple):
+    """How to connect to a listening socket."""
+
+    family: socket.AddressFamily
+    target: tuple[str, int] | str  # The argument for `socket.connect`.
 
 
 class Holdings(NamedTuple):
@@ -43,19 +59,40 @@ def of_family(pid: int, shared_ports: Collection[int]) -> Holdings:
     """Returns the holdings of a process and of all its descendants, except for `shared_ports`."""
     sockets: set[int] = set()
     locked_files: set[str] = set()
-    for member in _family(pid):
-        for descriptor in _entries(_PROC / str(member) / "fd"):
-            with contextlib.suppress(OSError):  # the file may have been closed
-                target = os.readlink(descriptor)
-                details = descriptor.parent.with_name("fdinfo") / descriptor.name
-                socket_link = _SOCKET_LINK.fullmatch(target)
-                if socket_link:
-                    sockets.add(int(socket_link[1]))
-                elif _EXCLUSIVE_LOCK.search(details.read_text()):
-                    locked_files.add(target)
+    for process, descriptor, target in _open_files(pid):
+        if socket_link := _SOCKET_LINK.fullmatch(target):
+            sockets.add(int(socket_link[1]))
+            continue
+        with contextlib.suppress(OSError):  # the file may have been closed
+            if _EXCLUSIVE_LOCK.search((process / "fdinfo" / descriptor).read_text()):
+                locked_files.add(target)
     exclusive_sockets = sockets.difference(_harmless_sockets(shared_ports))
     ports = _own_ports(exclusive_sockets)
     return Holdings(bool(exclusive_sockets), locked_files, ports)
+
+
+def listeners_of_family(pid: int) -> dict[Address, Endpoint]:
+    """Returns the TCP and Unix stream sockets on which a process and its descendants listen."""
+    owners: dict[int, Path] = {}
+    for process, _, target in _open_files(pid):
+        if socket_link := _SOCKET_LINK.fullmatch(target):
+            owners.setdefault(int(socket_link[1]), process)
+    listeners: dict[Address, Endpoint] = {}
+    for name, family in (("tcp", socket.AF_INET), ("tcp6", socket.AF_INET6)):
+        for row in _table(name):
+            if row[_TCP_STATE_COLUMN] == _TCP_LISTENING and int(row[_TCP_INODE_COLUMN]) in owners:
+                port = _port_of(row[_TCP_ADDRESS_COLUMN])
+                host = _host_of(row[_TCP_ADDRESS_COLUMN], family)
+                listeners.setdefault(port, Endpoint(family, (host, port)))
+    for row in _table("unix"):
+        kind = (row[_UNIX_FLAGS_COLUMN], row[_UNIX_TYPE_COLUMN])
+        if kind == (_UNIX_LISTENING, _UNIX_STREAM) and int(row[_UNIX_INODE_COLUMN]) in owners:
+            name = " ".join(row[_UNIX_INODE_COLUMN + 1 :])
+            owner = owners[int(row[_UNIX_INODE_COLUMN])]
+            # An abstract name is shown with "@". A relative path starts in its owner's folder.
+            path = "\0" + name[1:] if name.startswith("@") else str(owner / "cwd" / name)
+            listeners[name] = Endpoint(socket.AddressFamily["AF_UNIX"], path)
+    return listeners
 
 
 def waits_for_lock(pid: int, paths: Collection[str]) -> bool:
@@ -70,6 +107,18 @@ def waits_for_lock(pid: int, paths: Collection[str]) -> bool:
         return False
     waiting_pids = {int(waiter) for waiter, inode in waits if int(inode) in inodes}
     return bool(waiting_pids) and not waiting_pids.isdisjoint(_family(pid))
+
+
+def _open_files(pid: int) -> Iterator[tuple[Path, str, str]]:
+    """Yields the process's folder in /proc, the descriptor and its target, for a whole family."""
+    for member in _family(pid):
+        process = _PROC / str(member)
+        for descriptor in _entries(process / "fd"):
+            try:
+                target = os.readlink(descriptor)
+            except OSError:  # the file may have been closed
+                continue
+            yield process, descriptor.name, target
 
 
 def _family(pid: int) -> list[int]:
@@ -116,6 +165,12 @@ def _own_ports(sockets: Collection[int]) -> set[int]:
 
 def _port_of(address: str) -> int:
     return int(address.rpartition(":")[2], 16)
+
+
+def _host_of(address: str, family: socket.AddressFamily) -> str:
+    # The table shows a host as 32-bit numbers in the machine's byte order.
+    numbers = [int(digits, 16) for digits in re.findall(r"\w{8}", address.partition(":")[0])]
+    return socket.inet_ntop(family, struct.pack(f"={len(numbers)}I", *numbers))
 
 
 def _table(name: str) -> list[list[str]]:

@@ -8,7 +8,8 @@ A retired worker claims no new tasks, and exits when its running tasks have fini
 is blocked if there is proof that it needs a port or a lock that the old worker holds.
 
 SIGHUP or `taskq reload` requests a reload. The latter is told the outcome, so its replacement also
-fails if it is not ready in time.
+fails if it is not ready in time. With a web server, `web_reload.py` continues the reload once the
+new worker serves.
 """
 
 import contextlib
@@ -106,7 +107,8 @@ class AppWorker:
     - `events`: prints status messages.
     - `stop_signals`: reports requests to stop or to reload.
     - `cleanup`: stops all workers when it is closed.
-    - `reload_note`: returns a message to report after each successful reload, if it is given.
+    - `restart_server`: begins to restart the web server, if there is one. It is called when the
+      worker of a reload is ready, and must tell the given `taskq reload` the outcome.
     """
 
     def __init__(
@@ -117,10 +119,10 @@ class AppWorker:
         events: Events,
         stop_signals: StopSignals,
         cleanup: contextlib.ExitStack,
-        reload_note: Callable[[], str] | None = None,
+        restart_server: Callable[[ReloadRequest | None], None] | None = None,
     ) -> None:
         self._poll_others = poll_others
-        self._reload_note = reload_note
+        self._restart_server = restart_server
         self._events = events
         self._stop_signals = stop_signals
         self._url = broker.url
@@ -134,6 +136,8 @@ class AppWorker:
         self._resource_holder: ReloadableWorker | None = None
         # Whether the current reload was started because `_resource_holder` exited, not on request.
         self._is_repeated_reload = False
+        # Whether the worker belongs to a reload for which the web server has not been restarted.
+        self._is_server_outdated = False
         with stop_signals.held():
             scratch = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="taskq-up-")))
             self._start = partial(
@@ -191,6 +195,10 @@ class AppWorker:
             self._worker.process.report()
             if self._replacement is not None:
                 self._advance_reload(self._replacement)
+            # If the old worker has exited first, the new one is promoted before it is ready.
+            is_new_worker_serving = self._replacement is None and self._worker.process.is_serving
+            if self._is_server_outdated and is_new_worker_serving:
+                self._hand_over()
             if self._stop_signals.is_reload_requested:
                 self._stop_signals.is_reload_requested = False
                 self._begin_requested_reload(None)
@@ -202,6 +210,13 @@ class AppWorker:
                 for text in self._worker.poll(time.monotonic()):
                     self._events.log("worker", text)
             self._reap_retired()
+
+    def _hand_over(self) -> None:
+        """Lets the web server continue the reload, and answer any waiting `taskq reload`."""
+        self._is_server_outdated = False
+        if self._restart_server is not None:
+            self._restart_server(self._request)
+            self._request = None
 
     def _begin_requested_reload(self, request: ReloadRequest | None) -> None:
         """Begins a reload for `taskq reload`, or for SIGHUP if `request` is None."""
@@ -257,9 +272,12 @@ class AppWorker:
             self._promote()
             text = "The new worker is ready. The old one finishes its tasks, and then exits."
             self._events.log("reload", text)
-            if self._reload_note is not None:
-                self._log_reload(self._reload_note())
-            self._answer(SUCCESS, text if old.status is None else "The new worker is ready.")
+            answer = text if old.status is None else "The new worker is ready."
+            if self._restart_server is None:
+                self._answer(SUCCESS, answer)
+            elif self._request is not None:
+                self._request.tell(PROGRESS, answer)
+                self._hand_over()
         elif old.status is not None:
             self._advance_without_old_worker(replacement, exit_status)
         elif replacement.needs_rehearsal():  # The new worker failed because a port was in use.
@@ -331,6 +349,8 @@ class AppWorker:
         """Makes the replacement the worker that is kept running."""
         self._retire(self._worker.process)
         self._worker.adopt(self._end_replacement())
+        if not self._is_repeated_reload:
+            self._is_server_outdated = True
 
     def _end_replacement(self) -> ReloadableWorker:
         """Stops monitoring the replacement, and returns its process."""

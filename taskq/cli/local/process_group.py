@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Collection
 
 # How long a server may take to stop after its parent was killed. The time is short, because the
 # broker is stopping too, and a service manager may already be starting the next server.
@@ -36,6 +37,8 @@ class ProcessGroup:
         self._has_signalled_members = False
         # Whether the group is gone or was killed. The system may then reuse its id.
         self._has_ended = False
+        # Whether the group was killed because a graceful stop took too long.
+        self.has_timed_out = False
 
     def begin_stop(self, timeout_secs: float) -> None:
         """Begins a graceful stop, unless one has begun. `advance_stop` continues it."""
@@ -45,7 +48,8 @@ class ProcessGroup:
 
     def advance_stop(self) -> bool:
         """Continues a graceful stop, and returns whether it is over. Call this regularly."""
-        if time.monotonic() > self._kill_at:
+        if not self._has_ended and time.monotonic() > self._kill_at:
+            self.has_timed_out = True
             self.kill()
         elif self._has_signalled_members:
             self._has_ended = not self._signal_members(0)
@@ -80,17 +84,23 @@ def _send(target: int, number: int) -> bool:
     return True
 
 
-def start_guard(leader_pid: int, python: str, script: str) -> subprocess.Popen[bytes]:
+def start_guard(
+    leader_pid: int, python: str, script: str, pipes: Collection[int]
+) -> subprocess.Popen[bytes]:
     """Starts a process that stops a group when this process exits. Kill it to prevent that.
 
     `python` and `script` are the current paths of the interpreter and of this file. A deploy may
     have deleted those with which this process started.
+
+    `pipes` are the descriptors from which this process reads the group's output. The guard keeps
+    them open, so that a write during the stop does not fail.
     """
     return subprocess.Popen(
         [python, "-I", "-S", script, str(leader_pid)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
+        pass_fds=pipes,
         cwd="/",
         start_new_session=True,
     )

@@ -24,7 +24,7 @@ from taskq.cli.terminal.output import note, print_json, print_text
     type=DURATION,
     default="60s",
     show_default=True,
-    help="How long the new worker may take to start.",
+    help="How long the new worker, and then the new web server, may take to start.",
 )
 @json_option
 def reload_command(data: Path, timeout: float, as_json: bool) -> None:
@@ -32,6 +32,9 @@ def reload_command(data: Path, timeout: float, as_json: bool) -> None:
 
     If the new worker fails or does not start in time, this command prints the error and exits with
     1, and the old worker keeps serving. Run it as the user of `taskq up`, or as root.
+
+    The server of `taskq up --web` is restarted once the new worker is ready. The site is down
+    until the new server accepts connections. If it does not start, this command exits with 1.
 
     \b
     taskq reload
@@ -65,4 +68,4 @@ def _wait_for_reload(data: Path, timeout_secs: float) -> str:
         ) from None
     except ConnectionError:
         pass  # The connection has ended without an outcome, as below.
-    raise Failure("`taskq up` has ended before the new worker was ready.")
+    raise Failure("`taskq up` has ended before the reload was complete.")

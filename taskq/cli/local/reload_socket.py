@@ -38,7 +38,7 @@ class Notice(NamedTuple):
 class ReloadRequest:
     """The connection to one waiting `taskq reload`. Raises OSError or ValueError if it is invalid.
 
-    `timeout_secs` is how long the new worker may take to start.
+    `timeout_secs` is how long the new worker may take to start, and then the new web server.
     """
 
     def __init__(self, connection: socket.socket) -> None:

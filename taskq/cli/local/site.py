@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from taskq.cli.local.app_worker import AppWorker, LocalBroker
 from taskq.cli.local.web_command import WebCommand
+from taskq.cli.local.web_reload import WebReloader
 from taskq.cli.local.web_server import WebServer
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
@@ -37,16 +38,17 @@ class Site(NamedTuple):
         if self.web is None:
             return AppWorker(arguments, broker, poll_nodes, events, stop_signals, cleanup).poll
         server = WebServer(self.web, broker.url, poll_nodes, events, stop_signals, cleanup)
+        reloader = WebReloader(server, events, stop_signals)
 
         def poll_others() -> None:
             poll_nodes()
-            server.poll()
+            reloader.poll()
 
         try:
             worker = AppWorker(
-                arguments, broker, poll_others, events, stop_signals, cleanup, server.reload_note
+                arguments, broker, poll_others, events, stop_signals, cleanup, reloader.begin
             )
         finally:
             # The last callback runs first. So requests finish while the worker's tasks do.
-            cleanup.callback(server.begin_stop)
+            cleanup.callback(reloader.begin_stop)
         return worker.poll

@@ -33,6 +33,12 @@ class WebCommand(NamedTuple):
         text = " ".join([*self.arguments, self.environment.get(PORT_VARIABLE, "")])
         return {int(number) for number in _PORT_PATTERN.findall(text)} - {0}
 
+    def names(self, address: int | str) -> bool:
+        """Returns whether the command asks for a TCP port, or for the path of a Unix socket."""
+        if isinstance(address, int):
+            return address in self.ports()
+        return any(address in argument for argument in self.arguments)
+
     def has_own_key(self) -> bool:
         """Returns whether the command sets an API key, as in `env TASKQ_API_KEY=... uvicorn`."""
         return any(f"{KEY_VARIABLE}=" in argument for argument in self.arguments)

@@ -6,6 +6,7 @@ it starts a child process.
 """
 
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -51,6 +52,21 @@ class WorkingFolder:
                 if Path(path).is_relative_to(root):
                     return str(stable.resolve() / Path(path).relative_to(root))
         return path
+
+    def follow_in_text(self, text: str) -> str:
+        """Translates the paths that a text, such as a shell command, has from the first release.
+
+        A path through the link is left alone, because it already leads to the current deploy.
+        """
+        moved = {
+            str(initial): str(stable.resolve())
+            for initial, stable in self._stable_paths.items()
+            if initial.resolve() != stable.resolve()
+        }
+        if not moved:
+            return text
+        folders = "|".join(map(re.escape, moved))
+        return re.sub(rf"(?<![\w./-])({folders})(?![\w.-])", lambda found: moved[found[0]], text)
 
     def python(self) -> str:
         """Returns the path of the Python interpreter in the currently deployed environment."""

@@ -16,7 +16,7 @@ import pytest
 from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
 from tests.integration.cli.web_site import SHOP, UVICORN, WebSite, command_line_of
-from tests.integration.examples.conftest import EXAMPLES, PROGRAMS
+from tests.integration.examples.conftest import EXAMPLES
 
 # These texts identify the children of `taskq up` by their command lines.
 SERVER = "uvicorn shop:web"
@@ -155,31 +155,6 @@ def test_a_server_that_cannot_start_ends_the_command(site, command, web):
     site.start(command, "shop:app", "--executor=thread", web=web)
     assert site.wait_for_exit() == 2
     assert "The web server did not start (status " in site.command.log
-
-
-@pytest.mark.slow
-def test_a_reload_replaces_only_the_worker(site):
-    site.start("up", "shop:app", "--executor=thread")
-    site.wait_until_tasks_run()
-    server = site.child(SERVER)
-    (site.folder / "shop.py").write_text(SHOP.replace("2 * number", "number + 1000"))
-    reload = [*PROGRAMS["taskq"], "reload", "--data=../data"]
-    done = subprocess.run(reload, cwd=site.folder, capture_output=True, text=True, check=True)
-    assert f"The web server is not reloaded. To restart it, run: kill {server.pid}" in done.stderr
-    site.until(lambda: site.get("/double?number=1") == 1001)
-    assert site.child(SERVER) == server
-
-
-@pytest.mark.slow
-def test_a_failed_reload_does_not_advise_restarting_the_server(site):
-    site.start("up", "shop:app", "--executor=thread")
-    site.wait_until_tasks_run()
-    (site.folder / "shop.py").write_text(SHOP + "import missing_module\n")
-    reload = [*PROGRAMS["taskq"], "reload", "--data=../data"]
-    done = subprocess.run(reload, cwd=site.folder, capture_output=True, text=True, check=False)
-    assert "The reload failed" in done.stderr
-    assert "To restart it" not in done.stderr
-    assert "To restart it" not in site.command.log
 
 
 @pytest.mark.slow

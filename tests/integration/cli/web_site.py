@@ -94,6 +94,11 @@ class WebSite:
         command = [*wrapper, *PROGRAMS["taskq"], *words, *options, "--web", web_command]
         self.command = Started(command, self.folder, environment | variables)
 
+    def begin_reload(self):
+        """Starts `taskq reload`, and returns that command while it runs."""
+        command = [*PROGRAMS["taskq"], "reload", "--data=../data"]
+        return Started(command, self.folder, os.environ | {"TASKQ_TEST_MARK": self._mark})
+
     def get(self, path):
         """Returns the JSON of a successful response, or None if the server does not answer."""
         try:
