@@ -1,8 +1,8 @@
 """Defines the relay, which moves tasks and signals from an outbox table to the cluster.
 
 The relay works in *rounds*, each of which sends one batch of rows (see `rounds.py`). A row that
-cannot be sent yet is marked as *waiting*. A typical cause is a full cap. The relay retries waiting
-rows in periodic passes, called *sweeps*.
+cannot be sent yet is marked as *waiting*. A typical cause is a full queue. The relay retries
+waiting rows in periodic passes, called *sweeps*.
 
 Several relays may serve one table, and then take turns (see `database.py`). A `Floor` speeds up
 their queries by skipping the ids of deleted rows.

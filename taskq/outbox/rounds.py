@@ -5,7 +5,9 @@ Rows that were sent are deleted. Other rows are marked as waiting or refused, wi
 A signal that is addressed to a unique key takes two rounds. The first round *pins* the signal, by
 storing the id of the key's current holder in the row. The second round sends the signal.
 
-A full cap is identified by the message with which the cluster refuses a task.
+A *cap* is here any limit that concerns one queue only: on a lane, on the queue's waiting tasks, or
+on the dead letters of a function. A full cap is identified by the message with which the cluster
+refuses a task.
 """
 
 import logging
@@ -22,7 +24,7 @@ from taskq.errors import TaskqError
 from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, RowOutcome
 from taskq.outbox.entries import describe
 from taskq.outbox.table import Row, RowState, Table
-from taskq.text.refusal_text import is_cap_refusal
+from taskq.text.refusal_text import concerns_one_queue
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -94,7 +96,7 @@ def run_round(
     if settled:
         last_row, _ = settled[-1]
     reasons = {outcome.text for _, outcome in settled}
-    caps = frozenset(filter(is_cap_refusal, reasons))
+    caps = frozenset(filter(concerns_one_queue, reasons))
     fates = _store_outcomes(table, state, settled, first_waiting_id)
     return Round(last_row.id, fates, delivery.failure, caps)
 
@@ -137,7 +139,7 @@ def _store_outcomes(
         fates[fate] += 1
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
-        has_other_cap = is_cap_refusal(text) and not row.stays_for(text)
+        has_other_cap = concerns_one_queue(text) and not row.stays_for(text)
         if fate is Fate.WAITS and state is RowState.WAITING:
             # A row that keeps waiting is updated only if it now waits for a different cap.
             needs_update = has_other_cap
