@@ -28,7 +28,6 @@ from taskq.contrib.celery.location import Location, Options
 from taskq.contrib.celery.properties import Properties
 from taskq.contrib.celery.records import QueueRecord
 from taskq.errors import QueueFull, TaskqError
-from taskq.text.refusal_text import is_cap_refusal
 
 # The default TTL of a non-persistent message, if its queue could be abandoned without ever being
 # deleted. Without a TTL, such a message would stay in the cluster forever.
@@ -110,9 +109,9 @@ class Exchanges:
     async def submit(self, task: SubmitTask, seconds: float) -> None:
         """Submits a task, and retries while its queue is full.
 
-        A queue may have a cap on its waiting tasks. A Celery worker is allowed to exceed that cap,
-        because the worker may be the only process that drains the queue. If the worker waited to
-        send a retry or the rest of a chain, it could wait forever.
+        A Celery worker asks to exceed the limits on the number of waiting tasks, because it may be
+        the only process that drains the queue. It would then wait in vain, and lose a retry or the
+        rest of a chain.
         """
         send = self._location.client.send
         request = as_request(task)
@@ -120,9 +119,8 @@ class Exchanges:
             try:
                 await send(task, seconds)
                 return
-            except QueueFull as error:
-                if is_cap_refusal(error):
-                    request = as_request(past_caps(task))
+            except QueueFull:
+                request = as_request(past_caps(task))
         await send(request, seconds, retry_full=True)
 
     def publish_event(self, event: Outgoing) -> None:
