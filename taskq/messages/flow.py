@@ -155,7 +155,8 @@ class Enqueue(NamedTuple):
 
     `past_caps`, if set to 1, exempts the task from the caps on waiting tasks in its queue and lane.
     The API key must have permission to claim tasks. Also, the queue must hold fewer than
-    `queue_depth_threshold` / 2 tasks.
+    `queue_depth_threshold` / 2 tasks. From feature level 7 on, the task is also exempt from
+    `queue_depth_threshold` and `delayed_max`, unless the batch is atomic.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

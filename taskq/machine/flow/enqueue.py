@@ -231,6 +231,7 @@ def attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Terms
             raw_terms = dict(raw_terms)
             wants_exemption = raw_terms.pop(PAST_CAPS) == "1"
             draft.is_past_caps = wants_exemption and may_exceed_caps(state, draft.task.queue)
+            draft.is_past_depth = wants_exemption
         terms = read_terms(raw_terms, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")

@@ -10,7 +10,8 @@ A full queue therefore affects no other queue, and the dead letters of a functio
 function. Workflows that have begun or are held back do not count, because they have other limits.
 
 A redrive is never refused for lack of room. It stores nothing new, and is the remedy for too many
-dead letters.
+dead letters. A worker may ask to exceed the two numbers (`PAST_CAPS`), because it may be the only
+one that can drain the queue.
 
 The rules need the counts of `live/usage.py`. Until those are complete, `legacy.py` applies.
 """
@@ -51,33 +52,34 @@ _OLDER_SIZE_MAX: Final = 4 * MIB
 
 
 def why_full(
-    state: State, queue: str, name: str, count: int, size: int, delayed: bool
+    state: State, queue: str, name: str, count: int | None, size: int, delayed: bool
 ) -> Refusal | None:
     """Refuses `count` more tasks, of `size` bytes in total, if they do not fit into a queue.
 
-    `name` is their task name, and `delayed` says whether they are scheduled far ahead.
+    `name` is their task name, and `delayed` says whether they are scheduled far ahead. A `count` of
+    None stands for one task of which a share checks only the bytes.
     """
     if state.usage.counted_to is None:
         text = _shortage(state, queue, name, count, size, delayed)
     else:
-        text = legacy.cluster_shortage(state, count, size, delayed)
+        text = legacy.cluster_shortage(state, 1 if count is None else count, size, delayed)
     return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS) if text else None
 
 
 def refuse_if_full(
-    state: State, task: Task, count: int, size: int, delayed: bool
+    state: State, task: Task, count: int | None, size: int, delayed: bool
 ) -> Refusal | None:
     """Works like `why_full` for the queue and name of `task`, and tells the node of a refusal."""
     refusal = why_full(state, task.queue, task.name, count, size, delayed)
     if refusal is not None:
-        state.queues.count_refusal(task.queue, max(count, 1), refusal)
+        state.queues.count_refusal(task.queue, count or 1, refusal)
         if not state.usage.is_complete:
             state.queues.full.add(ALL_QUEUES)
     return refusal
 
 
 def _shortage(
-    state: State, queue_name: str, name: str, count: int, size: int, delayed: bool
+    state: State, queue_name: str, name: str, count: int | None, size: int, delayed: bool
 ) -> str:
     """Says which limit the new tasks would exceed, or returns ""."""
     settings = state.settings
@@ -91,10 +93,11 @@ def _shortage(
         delayed_count = queue.delayed
         if queue.by_state.dead:
             dead_size = state.usage.dead_size(queue_name, name)
-    if delayed and delayed_count + count > settings.delayed_count_max:
-        return refusal_text.delayed_text(queue_name, settings.delayed_count_max)
-    if not delayed and depth + count > settings.queue_depth_threshold:
-        return refusal_text.depth_text(queue_name, settings.queue_depth_threshold)
+    if count is not None:
+        if delayed and delayed_count + count > settings.delayed_count_max:
+            return refusal_text.delayed_text(queue_name, settings.delayed_count_max)
+        if not delayed and depth + count > settings.queue_depth_threshold:
+            return refusal_text.depth_text(queue_name, settings.queue_depth_threshold)
     size_max = settings.queue_bytes_threshold
     if waiting_size + dead_size + size <= size_max:
         return ""

@@ -478,7 +478,7 @@ _SHORT_COUNT: Final[int] = SHORT_COUNT
 class Draft:
     """A task in the state NEW, with the parts of its submit that `Task` does not hold."""
 
-    __slots__ = ("delay_ms", "is_past_caps", "payload", "run_at_wall_ms", "task")
+    __slots__ = ("delay_ms", "is_past_caps", "is_past_depth", "payload", "run_at_wall_ms", "task")
 
     def __init__(self, fields: list[Any]) -> None:
         """Builds a draft from the fields of a `SubmitTask`.
@@ -497,6 +497,7 @@ class Draft:
         self.payload: bytes = fields[_PAYLOAD]
         self.delay_ms = 0
         self.is_past_caps = False  # whether the task is exempt from the caps on waiting tasks
+        self.is_past_depth = False  # whether it is exempt from the number in its queue's share
         self.run_at_wall_ms: int | None = None
         task.payload_size = len(self.payload)
         # Names count against size limits, because they can be large and are kept with the task.
