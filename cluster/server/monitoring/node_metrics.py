@@ -19,9 +19,11 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from cluster.server.connections.tcp import BrokerServer
+from cluster.server.monitoring.capacity_metrics import CapacityMetrics
 from cluster.server.monitoring.http_port import Page
 from cluster.server.monitoring.refusals import Refusals
-from cluster.server.monitoring.state_metrics import TaskMetrics, WebhookBacklog, cumulative
+from cluster.server.monitoring.state_metrics import TaskMetrics, cumulative
+from cluster.server.monitoring.webhook_backlog import WebhookBacklog
 from cluster.server.requests.counters import LATENCY_BOUNDS
 from cluster.server.requests.replica import ReplicaPort
 from taskq.membership.quorum import headcount, is_member, relied_on, voters
@@ -45,6 +47,7 @@ class Metrics:
         self.registry.register(NodeMetrics(replica, server, free_size))
         self.registry.register(MemberMetrics(replica.cluster_status))
         self.registry.register(self._tasks)
+        self.registry.register(CapacityMetrics(replica))
         self.registry.register(WebhookBacklog(replica))
         refusals = Refusals(replica)
         server.dispatcher.full_queues.on_refusals = refusals.add

@@ -8,11 +8,10 @@ individual series, because there may be 100,000 of them. Among task names and ra
 limits, only the busiest have individual series.
 """
 
-import asyncio
 from collections.abc import Callable, Iterator
 from heapq import nlargest
+from math import inf
 
-import structlog
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -23,17 +22,16 @@ from prometheus_client.core import (
 from cluster.server.monitoring.demand import startable_tasks
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
-from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX, RULE_COUNT_MAX, WEBHOOK_QUEUE
+from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX, RULE_COUNT_MAX
 from taskq.machine.flow.lines.memory import Flow
-from taskq.machine.machine import Applied, Machine
+from taskq.machine.machine import Machine
 from taskq.machine.maps.memory import Maps
 from taskq.machine.reads.activity import aged
 from taskq.machine.schedules.memory import Schedules
+from taskq.machine.settings import UNLIMITED
 from taskq.machine.store.task import OPEN
 from taskq.messages.flow import LimitView, ListBlocks, ListLimits
 from taskq.results import QueueView, Stats, TaskState, WaitCode
-
-log = structlog.get_logger("cluster.server.monitoring.webhook_backlog")
 
 # These keys of `Stats.totals` become labels of `tq_tasks`. Each other key gets its own metric.
 _OUTCOMES = (
@@ -84,6 +82,7 @@ class TaskMetrics:
     def _sizes(self, stats: Stats) -> Iterator[Metric]:
         settings = self._replica.machine.settings
         counters = self._replica.machine.state.counters
+        dead_size_max = inf if settings.dead_size_max == UNLIMITED else settings.dead_size_max
         rows = (
             ("tq_workers_connected", "Live workers.", stats.workers),
             ("tq_queues", "Queues.", stats.queues),
@@ -101,7 +100,7 @@ class TaskMetrics:
             ("tq_waiting_bytes_limit", "queue_bytes_threshold.", settings.queue_bytes_threshold),
             ("tq_finished_bytes", "Size of finished tasks and their results.", stats.finished_size),
             ("tq_dead_letter_bytes", "Size of dead letters.", stats.dead_size),
-            ("tq_dead_letter_bytes_limit", "dead_letter_max_bytes.", settings.dead_size_max),
+            ("tq_dead_letter_bytes_limit", "dead_letter_max_bytes.", dead_size_max),
             (
                 "tq_overage_leases",
                 "Leases that are more than 15 s overdue. Must be 0.",
@@ -347,72 +346,6 @@ def _output_metrics(machine: Machine) -> Iterator[Metric]:
         ("tq_output_losses", "Places at which pieces could not be stored.", counts.losses),
     ):
         yield CounterMetricFamily(name, help_text, value=value)
-
-
-# Webhook overflows are logged at most once in this time.
-LOG_SECS = 10.0
-
-
-class WebhookBacklog:
-    """Collects metrics about webhook deliveries, and logs overflows.
-
-    A delivery *overflows* if too many are already waiting for its receiver. A node counts overflows
-    only while it is the leader, so the sum over all nodes is correct.
-    """
-
-    def __init__(self, replica: ReplicaPort) -> None:
-        self._replica = replica
-        self._count = 0  # the overflows since the node started
-        self._logged = 0  # the part of `_count` that has been logged
-        self._receiver = ""  # the receiver of the latest overflow
-        self._is_log_scheduled = False  # whether a timer will call `_log`
-        replica.subscribe(self._applied)
-
-    def _applied(self, applied: Applied) -> None:
-        """Takes over the overflows that the state machine counted while applying a log entry."""
-        if not applied.ended:
-            return  # no task has ended, so no webhook was created
-        flow = self._replica.machine.state.memory(Flow)
-        count = flow.overflow_count
-        flow.overflow_count = 0
-        if count and self._replica.is_leader():
-            self._count += count
-            self._receiver = flow.overflow_receiver
-            if not self._is_log_scheduled:
-                self._log()
-
-    def _log(self) -> None:
-        """Logs the new overflows, and repeats every `LOG_SECS` until there are none."""
-        has_unlogged = self._count > self._logged
-        self._is_log_scheduled = has_unlogged
-        if not has_unlogged:
-            return
-        log.warning(
-            "webhooks became dead letters without an attempt: too many are waiting for their"
-            " receiver. When it is back, send them with"
-            f" `taskq dead redrive --queue {WEBHOOK_QUEUE}`",
-            count=self._count - self._logged,
-            receiver=self._receiver,
-            queue=WEBHOOK_QUEUE,
-        )
-        self._logged = self._count
-        asyncio.get_running_loop().call_later(LOG_SECS, self._log)
-
-    def collect(self) -> Iterator[Metric]:
-        """Yields the overflow count and, on the leader, the number of deliveries in each state."""
-        help_text = (
-            "Webhook deliveries that became dead letters because their receiver had too many."
-        )
-        yield CounterMetricFamily("tq_webhook_overflows", help_text, value=self._count)
-        replica = self._replica
-        if not replica.is_leader() or replica.unavailable() is not None:
-            return
-        queue = replica.machine.state.queues.find(WEBHOOK_QUEUE)
-        help_text = "Webhook deliveries by state. They are part of tq_tasks_by_state."
-        family = GaugeMetricFamily("tq_webhook_deliveries", help_text, labels=["state"])
-        for state in ("scheduled", "ready", "leased", "retrying", "dead"):
-            family.add_metric([state], 0 if queue is None else getattr(queue.by_state, state))
-        yield family
 
 
 def cumulative(bounds: tuple[float, ...], counts: list[int]) -> list[tuple[str, float]]:

@@ -610,14 +610,10 @@ tests:
         values: 0x14 stale
       - series: tq_workers_connected{namespace="taskq",pod="taskq-1"}
         values: _x18 0x30
-      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-0"}
-        values: 90x14 stale
-      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-1"}
-        values: _x18 90x30
-      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-0"}
-        values: 100x14 stale
-      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-1"}
-        values: _x18 100x30
+      - series: tq_queue_capacity_used_ratio{namespace="taskq",pod="taskq-0",queue="imports"}
+        values: 0.9x14 stale
+      - series: tq_queue_capacity_used_ratio{namespace="taskq",pod="taskq-1",queue="imports"}
+        values: _x18 0.9x30
       - series: tq_queues_lasting{namespace="taskq",pod="taskq-0"}
         values: 90x14 stale
       - series: tq_queues_lasting{namespace="taskq",pod="taskq-1"}
@@ -636,12 +632,12 @@ tests:
         values: _x18 4x240
     alert_rule_test:
       - eval_time: 6m
-        alertname: TaskqNearlyFull
+        alertname: TaskqQueueNearlyFull
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: taskq}
+          - exp_labels: {severity: warning, namespace: taskq, queue: imports}
             exp_annotations:
-              summary: The queues of taskq in taskq are nearly full
-              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+              summary: The queue imports in taskq is nearly full
+              description: Add workers, or redrive or delete its dead letters; see docs/operations/queues.md.
       - eval_time: 6m
         alertname: TaskqQueuesRunOut
         exp_alerts:
@@ -674,48 +670,45 @@ tests:
             exp_annotations:
               summary: Tasks in taskq have been blocked for an hour
               description: Check for a forgotten block. The web page lists blocks under Limits.
-  - name: many small tasks fill the queues
+  - name: one queue fills, and another one does not
     interval: 15s
     input_series:
-      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-0"}
-        values: 2x40
-      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-0"}
-        values: 100x40
-      - series: tq_tasks_pending{namespace="taskq",pod="taskq-0"}
-        values: 70x8 90x32
-      - series: tq_tasks_pending_limit{namespace="taskq",pod="taskq-0"}
-        values: 100x40
+      - series: tq_queue_capacity_used_ratio{namespace="taskq",pod="taskq-0",queue="imports"}
+        values: 0.7x8 0.9x32
+      - series: tq_queue_capacity_used_ratio{namespace="taskq",pod="taskq-0",queue="mails"}
+        values: 0.7x40
     alert_rule_test:
       - eval_time: 6m
-        alertname: TaskqNearlyFull
+        alertname: TaskqQueueNearlyFull
       - eval_time: 8m
-        alertname: TaskqNearlyFull
+        alertname: TaskqQueueNearlyFull
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: taskq}
+          - exp_labels: {severity: warning, namespace: taskq, queue: imports}
             exp_annotations:
-              summary: The queues of taskq in taskq are nearly full
-              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
-  - name: delayed tasks count against their own limit
+              summary: The queue imports in taskq is nearly full
+              description: Add workers, or redrive or delete its dead letters; see docs/operations/queues.md.
+  - name: a queue refuses a submit for the first time, and later another
     interval: 15s
     input_series:
-      - series: tq_tasks_pending{namespace="taskq",pod="taskq-0"}
-        values: 700x8 900x32
-      - series: tq_tasks_delayed{namespace="taskq",pod="taskq-0"}
-        values: 700x8 900x32
-      - series: tq_tasks_delayed_limit{namespace="taskq",pod="taskq-0"}
-        values: 1000x40
-      - series: tq_tasks_pending_limit{namespace="taskq",pod="taskq-0"}
-        values: 100x40
+      - series: tq_queue_cap_refusals_total{namespace="taskq",pod="taskq-0",queue="imports"}
+        values: _x8 1x52 2x20
+      - series: tq_queue_cap_refusals_total{namespace="taskq",pod="taskq-0",queue="capped"}
+        values: 0x80
     alert_rule_test:
-      - eval_time: 6m
-        alertname: TaskqNearlyFull
-      - eval_time: 8m
-        alertname: TaskqNearlyFull
-        exp_alerts:
-          - exp_labels: {severity: warning, namespace: taskq}
+      - eval_time: 1m
+        alertname: TaskqSubmitsRefused
+      - eval_time: 3m
+        alertname: TaskqSubmitsRefused
+        exp_alerts: &refused
+          - exp_labels: {severity: warning, namespace: taskq, queue: imports}
             exp_annotations:
-              summary: The queues of taskq in taskq are nearly full
-              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+              summary: The queue imports in taskq refuses submits
+              description: The leader's log names the cause and the remedy; see docs/operations/queues.md.
+      - eval_time: 10m
+        alertname: TaskqSubmitsRefused
+      - eval_time: 17m
+        alertname: TaskqSubmitsRefused
+        exp_alerts: *refused
 
   - name: a queue falls behind across a change of leader, and another one catches up
     interval: 15s

@@ -57,7 +57,11 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> set[tuple[str, frozenset[t
             worker.register()
             (task,) = worker.claim([QUEUE], 1)
             worker.complete(task, b"done")
+            client.submit(QUEUE, b"fails", max_retries=0)
+            (task,) = worker.claim([QUEUE], 1)
+            worker.fail(task, "OSError: no")
             client.submit(QUEUE, b"2")
+            client.create_queue("capped", max_waiting=10)
             client.limits.put("printer", rate="1/h")
         families = text_string_to_metric_families(page(node))
         return {

@@ -44,7 +44,7 @@ def promtool(*words: Any) -> subprocess.CompletedProcess[str]:
 def test_the_rules_are_well_formed(rules: Path) -> None:
     done = promtool("check", "rules", rules)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "27 rules found" in done.stdout
+    assert "28 rules found" in done.stdout
 
 
 def play(rules: Path, case: dict[str, Any]) -> subprocess.CompletedProcess[str]:

@@ -195,18 +195,24 @@ spec:
             description: >-
               Check that the workers have started, with `kubectl -n {{ $labels.namespace }} get pods` and
               `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq workers`.
-        - alert: TaskqNearlyFull
-          expr: >-
-            last_over_time(max by (namespace) ((tq_waiting_bytes - tq_delayed_bytes or tq_waiting_bytes) / tq_waiting_bytes_limit)[2m:15s]) > 0.8
-            or last_over_time(max by (namespace) ((tq_tasks_pending - tq_tasks_delayed or tq_tasks_pending) / tq_tasks_pending_limit)[2m:15s]) > 0.8
-            or last_over_time(max by (namespace) (tq_tasks_delayed / tq_tasks_delayed_limit)[2m:15s]) > 0.8
-            or last_over_time(max by (namespace) (tq_delayed_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
+        - alert: TaskqQueueNearlyFull
+          expr: last_over_time(max by (namespace, queue) (tq_queue_capacity_used_ratio)[2m:15s]) > 0.8
           for: 5m
           labels:
             severity: warning
           annotations:
-            summary: The queues of taskq in {{ $labels.namespace }} are nearly full
-            description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+            summary: The queue {{ $labels.queue }} in {{ $labels.namespace }} is nearly full
+            description: Add workers, or redrive or delete its dead letters; see docs/operations/queues.md.
+        # The second half finds a queue's first refusal, before which it has no series.
+        - alert: TaskqSubmitsRefused
+          expr: >-
+            sum by (namespace, queue) (increase(tq_queue_cap_refusals_total[5m])) > 0
+            or sum by (namespace, queue) (tq_queue_cap_refusals_total unless tq_queue_cap_refusals_total offset 5m) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: The queue {{ $labels.queue }} in {{ $labels.namespace }} refuses submits
+            description: The leader's log names the cause and the remedy; see docs/operations/queues.md.
         - alert: TaskqWorkflowsNearlyFull
           expr: >-
             last_over_time(max by (namespace) (tq_workflows_waiting / tq_workflows_waiting_limit)[2m:15s]) > 0.8

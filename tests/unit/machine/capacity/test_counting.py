@@ -73,6 +73,7 @@ def test_older_tasks_are_counted_in_bounded_portions(older):
     assert state.queues.find("q").begun == 1
 
 
+@pytest.mark.pure
 def test_a_portion_ends_early_if_its_tasks_are_large(older, monkeypatch):
     monkeypatch.setattr(capacity, "HEADS_AT_ONCE", 2)
     monkeypatch.setattr(capacity, "_OLDER_SIZE_MAX", 8_000)
@@ -84,6 +85,7 @@ def test_a_portion_ends_early_if_its_tasks_are_large(older, monkeypatch):
     assert older.machine.state.usage.counted_to == ids[1]
 
 
+@pytest.mark.pure
 def test_a_backlog_in_pages_is_counted_while_it_changes(older, monkeypatch):
     monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 0)
     older.fill(100, bytes(1_500))
@@ -158,6 +160,7 @@ def test_the_check_of_a_state_finds_wrong_dead_bytes(cluster, name, error):
     assert "dead bytes" in mistake
 
 
+@pytest.mark.pure
 @pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(3, 9))
 def test_the_counts_stay_exact_in_a_random_log_that_raises_the_level(seed, monkeypatch):

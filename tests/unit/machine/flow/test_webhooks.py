@@ -100,3 +100,19 @@ def test_deliveries_of_level_2_have_no_lane_and_arrive_after_the_upgrade():
     assert sorted(urls(told)) == [DOWN, DOWN, DOWN, UP]
     twins.complete(*told)
     assert {twins.status(one.task_id).state for one in told} == {TaskState.COMPLETED}
+
+
+@pytest.mark.parametrize(("level", "dead_count"), [(6, 8), (7, 5)])
+def test_failed_deliveries_beyond_their_share_are_cancelled(level, dead_count):
+    twins = Twins(level=level)
+    twins.do(Configure({"queue_bytes_threshold": 16 * 3_500}))
+    states = []
+    for _ in range(8):
+        end(twins, DOWN)
+        (delivery,) = twins.claim(queue=WEBHOOK_QUEUE)
+        twins.bury(delivery)
+        states.append(twins.status(delivery.task_id).state)
+
+    assert states == [TaskState.DEAD] * dead_count + [TaskState.CANCELLED] * (8 - dead_count)
+    assert twins.machine.state.usage.discarded_count == 8 - dead_count
+    assert twins.submit(notify=DOWN).task_id
