@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client.calls.moment import datetime_of
 from taskq.compiled.choice import COMMAND, PURE
+from taskq.levels import LEVEL_FLOOR, QUEUE_SHARES
 from taskq.membership.condition import Condition
 from taskq.membership.quorum import (
     COUNTED,
@@ -41,6 +42,10 @@ if TYPE_CHECKING:
 _RECOVERY_HINT = (
     "With a surviving node stopped, `taskq cluster recover --data-dir DIR` explains what would be"
     " lost, and changes nothing."
+)
+_PROMISES_OF_LEVEL_7 = (
+    "these need level 7: a member's older disk is recognised; unsuccessful work is kept, whatever"
+    " the load; one queue cannot shut out the others"
 )
 _ROLE_STYLES = {
     MemberRole.LEADER: "bold green",
@@ -72,6 +77,8 @@ def render_status(
         ("cluster time", duration_text(status.elapsed_ms / 1000)),
         ("level", level_text(status, members)),
     ]
+    if LEVEL_FLOOR <= status.level < QUEUE_SHARES:
+        facts.append(("promises", _PROMISES_OF_LEVEL_7))
     clocks = clock_text(status)
     if clocks:
         facts.append(("clocks", clocks))

@@ -4,8 +4,9 @@ import json
 from typing import Any
 
 import pytest
+from rich.console import Console
 
-from taskq.cli.members.status import level_text
+from taskq.cli.members.status import level_text, render_status
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.results import ClusterStatus, MemberRole, MemberView, Upgraded
@@ -34,6 +35,16 @@ def status(*builds: Any, level: int = 1, possible: int = 0) -> ClusterStatus:
 )
 def test_status_says_what_may_be_done(shown: ClusterStatus, text: str) -> None:
     assert level_text(shown, shown.members) == text
+
+
+@pytest.mark.parametrize(("level", "is_shown"), [(6, True), (7, False)])
+def test_status_names_the_promises_that_need_a_higher_level(level: int, is_shown: bool) -> None:
+    console = Console(width=400)
+    with console.capture() as captured:
+        console.print(*render_status(status(("0.7.0", 1, 7), level=level, possible=7)))
+
+    for promise in ("older disk", "unsuccessful work", "shut out"):
+        assert (promise in captured.get()) == is_shown
 
 
 def serve(fake: Any, shown: ClusterStatus, answer: Any) -> list[Any]:
