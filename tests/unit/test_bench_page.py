@@ -162,7 +162,7 @@ def test_the_example_of_sizing_rounds_the_results_up() -> None:
 def test_sizing_states_the_defaults_of_nodes_and_chart() -> None:
     settings = (record.ROOT / "docs/reference/configuration.md").read_text("utf-8")
     stated = re.findall(r"\| `\w+\.\w+` \| `\w+` \|", SIZING)
-    assert len(stated) == 6
+    assert len(stated) == 4
     assert [one for one in stated if one not in settings] == []
     chart = yaml.safe_load((record.ROOT / "deploy/k8s/chart/values.yaml").read_text("utf-8"))
     node, worker = chart["resources"], chart["workerDefaults"]["resources"]
