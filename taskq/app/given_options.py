@@ -30,6 +30,7 @@ from taskq.app.options import AppOptions, CallOptions, part_ms
 from taskq.client.calls.moment import duration_ms
 from taskq.client.submission import TaskSpec
 from taskq.client.submitting.keywords import options_of, unexpected
+from taskq.client.submitting.marks import IMPLIED_KEY
 from taskq.client.submitting.options import DELAYS, OPTION_OF_TERM, OPTIONS, normalized
 from taskq.functions.interruption import SOFT_TIMEOUT_HEADER
 from taskq.limits import HIDE_ARGS_HEADER, MAX_RETRIES_DEFAULT
@@ -172,16 +173,34 @@ class GivenOptions:
         """Returns the time limit of one run, or 0 if there is none."""
         return duration_ms(self._values.get("run_timeout") or 0, "run_timeout")
 
+    def passed(self) -> list[str]:
+        """Returns the names of the options that are set, for a task that is submitted by name."""
+        is_key_implied = self.unique is None and self._has_unique_option
+        return [*self._values, IMPLIED_KEY] if is_key_implied else list(self._values)
+
+    def max_retries(self) -> int:
+        """Returns the option `max_retries`, or its default for a task that may run repeatedly."""
+        return int(self._values.get("max_retries", MAX_RETRIES_DEFAULT))
+
+    def required_options(self) -> frozenset[str]:
+        """Returns the options that are set, and that only the cluster can enforce for a task."""
+        found = {"limits"} if self._values.get("limits") else set()
+        if self._has_unique_option and self.unique is not False:
+            found.add("unique")
+        return frozenset(found)
+
     def safeguards(self) -> frozenset[str]:
         """Returns the names of the safety-related options that are set.
 
         A submit that bypasses such an option could do harm, for example by running the task twice.
         A function in `unique` does not count, because it may return None for some calls.
         """
-        found = {name for name in ("hide_args", "limits") if self._values.get(name)}
-        if self._has_unique_option and self.unique is not False and not callable(self.unique):
-            found.add("unique")
-        if self._values.get("max_retries", MAX_RETRIES_DEFAULT) < MAX_RETRIES_DEFAULT:
+        found = set(self.required_options())
+        if callable(self.unique):
+            found.remove("unique")
+        if self._values.get("hide_args"):
+            found.add("hide_args")
+        if self.max_retries() < MAX_RETRIES_DEFAULT:
             found.add("max_retries")
         return frozenset(found)
 

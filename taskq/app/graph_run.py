@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 from taskq.app.apps import app_of, find_task
 from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, set_passed
+from taskq.client.submitting.marks import MARK_HEADER
 from taskq.errors import InvalidRequest, TaskFailed
 from taskq.functions.encryption import Key, seal_spec
 from taskq.functions.function import PayloadError, is_raw, raw
@@ -153,6 +154,7 @@ class _Progress:
         self._ready_size = 0
         # The error message for each part that could not be submitted, by step name.
         self._problems: dict[str, str] = {}
+        self._headers = run.context.headers
         # The headers that hold the submitter's context variables. Every part inherits them.
         self._carried = {
             key: value
@@ -253,6 +255,10 @@ class _Progress:
         if part.codec is not None and not isinstance(part.body, bytes):
             payload = _encoded(body, part.codec, "payload", is_plain=not part.has_placeholders)
         spec: TaskSpec = TaskSpec(name=part.name, queue=part.queue, payload=payload, **part.options)
+        # A graph that Python code has built marks the parts that it submits by name. A graph that
+        # was itself submitted by name, as over REST, has only such parts.
+        if not any(MARK_HEADER in (headers or {}) for headers in (spec.headers, self._headers)):
+            set_passed(spec, None)
         if self._carried:
             spec.headers = {**self._carried, **(spec.headers or {})}
         if part.keys is not None:

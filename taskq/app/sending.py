@@ -21,13 +21,15 @@ from taskq.app.handle import app_of_handle
 from taskq.app.oversize import oversize_as_value_error
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, awaited
+from taskq.client.by_name import completed_request
 from taskq.client.core import Caller, finish, for_caller
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.client.handle import BaseHandle, client_of, source_of
 from taskq.client.identifier import new_signal_key
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.current_run import current_workflow
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, passed_of
+from taskq.client.submitting.marks import marked
 from taskq.client.submitting.terms import past_caps
 from taskq.errors import ErrorCode, NotFound, OutcomeUnknown, RequestRefused, StaleToken, TaskqError
 from taskq.messages import sealed
@@ -297,7 +299,8 @@ class SignalSpec:
                 command = command._replace(queue=queue, unique=unique)
             return cast("Signalled", await client.call(command, seconds))
         # `sending` traces the submit. `sent.commands` has the command with trace headers added.
-        with sending([self.start.command()], client.channel.name) as sent:
+        task = marked(self.start.command(), passed_of(self.start))
+        with sending([await completed_request(client, task, seconds)], client.channel.name) as sent:
             start = NewTask(*sent.commands[0])
             step = running_step()
             if step is not None and is_sent_again(step.name):

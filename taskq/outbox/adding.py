@@ -21,7 +21,8 @@ from taskq.app.task import origin_of
 from taskq.client import Client
 from taskq.client.runtime import eager
 from taskq.client.runtime.current_run import current_run, refuse_in_workflow, runs_of
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, passed_of
+from taskq.client.submitting.marks import marked, may_have_key
 from taskq.messages.flow import NewTask
 from taskq.messages.terms import SUBMITTER, write_tokens
 from taskq.outbox.awaiting import must_be_awaited
@@ -171,7 +172,7 @@ def _new_row(
             yield _NewRow(subject, encode(entry), client, handle=None)
             return
         # The signal starts its workflow if necessary, so the row also holds that workflow.
-        command = spec.start.command()
+        command = marked(spec.start.command(), passed_of(spec.start))
         client_name = spec.addressee.async_core().channel.name
         with sending([command], client_name) as sent:
             key = spec.key or uuid4().hex
@@ -184,12 +185,13 @@ def _new_row(
     # A spec from `task.spec(...)` knows its app, and the function that decodes its result.
     task_app, decode = origin_of(spec) or (None, None)
     app = _app(app or task_app)
-    task = spec.command()
+    task = marked(spec.command(), passed_of(spec))  # The relay completes a task that is marked.
     run = current_run.get(None)
-    if isinstance(task, NewTask) and "unique" in task.terms and run:
+    if run and may_have_key(task):
         # The caller is a running task, and may hold the same unique key. Identify the caller, so
         # that the cluster does not treat the new task as its duplicate.
         tokens = write_tokens(context.token for context in runs_of(run))
+        task = NewTask(*task)
         task = task._replace(terms=task.terms | {SUBMITTER: tokens})
     handle = handle_class(app.client, InOutbox(task), decode, app)
     with sending([task], app.client.core.channel.name) as sent:

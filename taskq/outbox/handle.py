@@ -17,9 +17,10 @@ from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
 from taskq.client.result import stall_of_wait, time_left, wait_for_result
 from taskq.client.runtime.real_sleep import real_sleep_async
+from taskq.client.submitting.marks import may_have_key
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, NotFound
-from taskq.messages.flow import NewTask, Submit
+from taskq.messages.flow import Submit
 from taskq.outbox.delivery import find_submit
 from taskq.outbox.entries import subject_of
 
@@ -54,7 +55,7 @@ class InOutbox(Source):
         # Outbox rows with the same subject are sent in order. Signals to this task reuse its
         # subject, so that they cannot overtake the task.
         self.subject = subject_of(task)
-        self.may_join = isinstance(task, NewTask) and "unique" in task.terms
+        self.may_join = may_have_key(task)
         self._has_arrived = False
 
     def __hash__(self) -> int:

@@ -9,6 +9,8 @@ from functools import partial
 from typing import Self
 
 from taskq.app.application import App
+from taskq.app.apps import APPS
+from taskq.app.publishing import function_of
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.calls.moment import Duration, datetime_of, duration_ms, wall_ms
@@ -17,7 +19,9 @@ from taskq.client.read_ahead import forget_fetched
 from taskq.client.runtime.eager import brokers as eager_brokers
 from taskq.client.runtime.eager import is_on as runs_eagerly
 from taskq.client.runtime.eager import paused
+from taskq.client.submitting.lookups import forget_lookups
 from taskq.machine.live.state import CancelWanted
+from taskq.messages.catalogue import Function, GetFunction
 from taskq.testing.eager import EagerWorker
 from taskq.testing.engine import Engine
 from taskq.testing.port import LoopbackPort
@@ -236,6 +240,7 @@ class Broker:
             assert handle.result() == 3
 
         The clock does not move, so sleeps, delays and retries wait until you call `advance`.
+        From the first call on, tasks that are submitted by name get the app's options.
 
         - `app`: the app, which must be connected to this broker's `url`.
         - `replay`: whether to replay each workflow from the start after every step. This reveals
@@ -248,7 +253,19 @@ class Broker:
         with self._runners_lock, paused():
             if app not in self._runners:
                 self._runners[app] = Runner(app, self.client(), lambda: self.now, self._move_clock)
+                forget_lookups()
             return self._runners[app]
+
+    def _find_function(self, query: GetFunction) -> Function | None:
+        """Describes a function of an app that this broker runs, as if a worker had published it."""
+        apps = [*self._runners, *self._own_apps]
+        if self.eager:  # An eager broker runs the tasks of every app.
+            apps += reversed(list(APPS))
+        for app in apps:
+            task = app.tasks.get(query.name)
+            if task is not None and task.queue == query.queue:
+                return function_of(task)
+        return None
 
     def check(self) -> None:
         """Asserts that every submitted task is either still stored or counted as removed."""
@@ -273,6 +290,7 @@ class Broker:
 
         session = MemorySession(
             self._engine,
+            self._find_function,
             send,
             hang_up,
             later_with_lock,

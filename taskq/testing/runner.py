@@ -22,6 +22,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from taskq.client.blocking import Client, WorkerSession
+from taskq.client.by_name import completed_request
+from taskq.client.core import finish, thread_core
 from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Report
 from taskq.client.runtime.eager import paused
@@ -196,7 +198,10 @@ class Runner:
             release = unknown_release(claimed, self._workload.names, self._workload.encryption)
             self._report(claimed, release)
             return 0
-        if task.at_most_once and (refusal := refusal_to_start(task, self._workload)):
+        refusal = self._workload.refusal_of_marked(task)
+        if refusal is None and task.at_most_once:
+            refusal = refusal_to_start(task, self._workload)
+        if refusal is not None:
             self._report(task, refusal)
             return 0
         runnable = self._workload.find(task.name)
@@ -313,7 +318,7 @@ class Runner:
     def _ask(self, command: Any) -> Any:
         """Sends a command and returns the reply. An error is returned instead of raised."""
         try:
-            return self._client.call(command)
+            return self._client.call(finish(completed_request(thread_core(self._client), command)))
         except TaskqError as error:
             return error
 

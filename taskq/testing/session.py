@@ -5,8 +5,9 @@ from functools import partial
 
 from taskq import commands
 from taskq.checks import why_no_session
-from taskq.errors import ErrorCode, ProtocolError, refuse
+from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX
+from taskq.messages.catalogue import Function, GetFunction
 from taskq.messages.steps import Wait
 from taskq.protocol.codec import Rejected, Request
 from taskq.protocol.connection import ServerConnection
@@ -23,6 +24,7 @@ class MemorySession:
     """Decodes one client's requests, passes them to the engine, and encodes the replies.
 
     - `engine`: executes the requests.
+    - `find_function`: returns the function that a query names, if an app of the broker defines it.
     - `send`: sends bytes to the client.
     - `hang_up`: closes the connection.
     - `later`: `later(seconds, callback)` schedules a callback in real time.
@@ -33,6 +35,7 @@ class MemorySession:
     def __init__(
         self,
         engine: Engine,
+        find_function: Callable[[GetFunction], Function | None],
         send: Callable[[bytes], object],
         hang_up: Callable[[], object],
         later: Callable[[float, Callable[[], None]], object],
@@ -42,6 +45,7 @@ class MemorySession:
         # The ids of the workers that have used this connection.
         self.workers: set[bytes] = set()
         self._engine = engine
+        self._find_function = find_function
         self._send = send
         self._hang_up = hang_up
         self._later = later
@@ -117,6 +121,8 @@ class MemorySession:
             # `waiting` is still None if the engine answers during the call of `take` below.
             if waiting is not None:
                 self._waiting.pop(waiting, None)
+            if type(request.command) is GetFunction and type(value) is Refusal:
+                value = self._find_function(request.command) or value
             self._answer(request, value)
 
         waiting = self._engine.take(request.command, request.deadline_ms, answer)

@@ -12,6 +12,7 @@ from taskq.client.leases.held import Held, Holding, LeasePhase
 from taskq.client.leases.link import WorkerLink
 from taskq.client.network.channel import Channel
 from taskq.client.network.direct import Miss
+from taskq.client.submitting.lookups import has_marked_tasks
 from taskq.errors import ErrorCode, QueueFull, Refusal, StaleToken
 from taskq.messages.steps import LoadSteps, PutSteps, StepPage, StepsStored
 from taskq.workflows.runs.host import Done
@@ -45,6 +46,8 @@ def ask_directly(
         return None
     # With several tasks, `ask` is better, because the loop combines their requests in one write.
     if held.unfinished_count() > 1:
+        return None
+    if has_marked_tasks(command):  # The worker's link completes those.
         return None
     had_asked = holding.has_asked
     reply = direct.ask(_prepare(holding, command), channel.timeout)

@@ -221,8 +221,8 @@ class _PlanParser:
     def _keep_result(self, index: int) -> None:
         """Forces a part to keep its result, because later parts would otherwise receive None."""
         part = self.parts[index]
-        if not part.options.get("keep_result", True):
-            self.parts[index] = part._replace(options={**part.options, "keep_result": True})
+        # The option is set even if it is the default, which a published function could change.
+        self.parts[index] = part._replace(options={**part.options, "keep_result": True})
 
     def _options(self, name: str, queue: Any, fields: dict[str, Any]) -> dict[str, Any]:
         """Validates the options of a part, and returns them as keywords of `TaskSpec`."""

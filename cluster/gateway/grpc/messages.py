@@ -34,6 +34,8 @@ from cluster.gateway.grpc.schema import (
     shapes,
     states,
 )
+from taskq.client.submitting.marks import OPTION_OF_FIELD, marked
+from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest, Refusal
 from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Real, Record, Text, kinds_of
 from taskq.limits import ERROR_SIZE_MAX, FRAME_SIZE_MAX, KIB
@@ -161,10 +163,14 @@ def command_of(tuple_class: Any, message: Any) -> Any:
     Raises BadField if a value is invalid.
     """
     command = tuple_class(*[read(message) for read in _readers(tuple_class)])
-    has_terms = tuple_class in (NewTask, PutSchedule) and command.terms
-    if has_terms and not message.HasField("max_retries"):
-        return command._replace(max_retries=default_retries(command.terms))
-    return command
+    if tuple_class not in (SubmitTask, NewTask, PutSchedule):
+        return command
+    fields = list(filter(message.HasField, OPTION_OF_FIELD))
+    terms = getattr(command, "terms", None)
+    if terms and "max_retries" not in fields:
+        command = command._replace(max_retries=default_retries(terms))
+    # A field may be set to its default, so record it before the task gets its function's options.
+    return marked(command, [OPTION_OF_FIELD[field] for field in fields]) if fields else command
 
 
 @cache

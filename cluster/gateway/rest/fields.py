@@ -304,6 +304,9 @@ def take_terms(properties: dict[str, object]) -> dict[str, str]:
     """
     if TERM_FIELDS.keys().isdisjoint(properties):
         return {}
+    for name in ("unique", "lane"):
+        if properties.get(name) == "":  # The task does without the option of its function.
+            del properties[name]
     values = {
         field.field: field.read(properties.pop(name, None)) for name, field in TERM_FIELDS.items()
     }

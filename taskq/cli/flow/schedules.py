@@ -27,12 +27,14 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
-from taskq.cli.submit.option_flags import task_flags
+from taskq.cli.submit.option_flags import empty_as_none, given_flags, task_flags
 from taskq.cli.submit.payload_file import warn_unless_json
 from taskq.cli.submit.submit import payload_of, report_joined, with_headers
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
+from taskq.client.by_name import completed_request
+from taskq.client.core import finish, thread_core
 from taskq.client.features.schedule_options import (
     SET_BY_SCHEDULE,
     ScheduleOptions,
@@ -177,8 +179,8 @@ def put_schedule(
 ) -> None:
     """Create or replace a schedule that submits TASK to QUEUE.
 
-    The task's options come only from this command's flags. Options set in @app.task or
-    @app.workflow, such as max_retries, timeout and unique, do not apply (docs/guides/functions.md).
+    The task gets the options of @app.task that workers have published by now, unless a flag
+    overrides them. If those options change, put the schedule again.
 
     \b
     taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
@@ -186,26 +188,27 @@ def put_schedule(
     """
     # Take the schedule's options out of `options`. The remaining options belong to the task.
     schedule_flags = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
-    given_flags: Any = {
+    timing_flags: Any = {
         option: value for option, value in schedule_flags.items() if value is not None
     }
     payload, headers = payload_of(json_args, file)
-    options["headers"] = with_headers(headers, options["headers"])
-    warn_unless_json(file, payload, options["headers"])
-    spec = TaskSpec(name=task, payload=payload, **options)
+    headers = with_headers(headers, options["headers"])
+    warn_unless_json(file, payload, headers)
+    task_options = empty_as_none(given_flags(options)) | {"headers": headers}
+    spec = TaskSpec(name=task, payload=payload, **task_options)
     try:
         # A time zone in the cron expression takes precedence over --timezone.
-        zone = translate(given_flags.get("cron", "")).timezone or given_flags["timezone"]
-        for option in given_flags.keys() & {"start", "end"}:
-            given_flags[option] = _parse_date(given_flags[option], zone, f"--{option}")
+        zone = translate(timing_flags.get("cron", "")).timezone or timing_flags["timezone"]
+        for option in timing_flags.keys() & {"start", "end"}:
+            timing_flags[option] = _parse_date(timing_flags[option], zone, f"--{option}")
         with warnings.catch_warnings(record=True, action="always") as caught_warnings:
-            command = put_command(name, spec, given_flags)
+            command = put_command(name, spec, timing_flags)
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
     for warning in caught_warnings:
         warn(str(warning.message))
     with connected(url, request_timeout) as client:
-        client.call(command)
+        client.call(finish(completed_request(thread_core(client), command)))
         status = client.schedules[name].status()
     print_answer(status, f"Schedule {name}, next: {next_text(status)}.", as_json)
 

@@ -18,7 +18,7 @@ from taskq.cli.command import DURATION, on_command_line
 from taskq.client.calls.moment import Duration
 from taskq.client.identifier import TaskIdLike
 from taskq.client.submitting.keywords import Option
-from taskq.client.submitting.options import DEFAULT_RETRIES, OPTIONS, PRIORITIES, flag_of
+from taskq.client.submitting.options import OPTIONS, PRIORITIES, flag_of
 from taskq.limits import PRIORITY_MAX
 from taskq.messages.terms import RULES
 from taskq.text.spelling import plain
@@ -72,9 +72,15 @@ def _parsed_with(parse: Callable[[Any], object], **settings: object) -> dict[str
     return {"callback": convert, **settings}
 
 
-def _retries(_: click.Context, _flag: click.Parameter, value: int) -> int:
-    """Restores the default of `--max-retries`, which Click has converted to a plain number."""
-    return value if on_command_line("max_retries") else DEFAULT_RETRIES
+def given_flags(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the options that are on the command line. A task's function supplies the others."""
+    return {name: value for name, value in options.items() if on_command_line(name)}
+
+
+def empty_as_none(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Replaces empty flags, such as `--unique ""`, by None, which removes a function's option."""
+    # The value of a repeatable flag is a tuple.
+    return {name: None if value in ("", ("",)) else value for name, value in options.items()}
 
 
 # The arguments for `click.option`, by the option's type.
@@ -113,8 +119,6 @@ def _flag[Function: Callable[..., Any]](
         settings["type"] = click.Choice(rule.choices, case_sensitive=False)
     elif rule and kind is int:
         settings["type"] = click.IntRange(min=rule.kind.low)
-    if name == "max_retries":
-        settings["callback"] = _retries
     _, _, placeholder = option.flag.partition(" ")  # `flag` has the form "--name PLACEHOLDER".
     if placeholder:
         settings["metavar"] = placeholder

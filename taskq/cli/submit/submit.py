@@ -1,8 +1,8 @@
 """Implements `taskq submit`.
 
-By default, a task gets only the options on the command line. With `--app`, it also gets the options
-in the app's code. With `--function`, it also gets the options that a worker has published to the
-cluster.
+A task gets the options on the command line, and otherwise those that a worker has published to the
+cluster. With `--app`, it gets those in the app's code instead. With `--function`, the function must
+be published, and the arguments are validated.
 """
 
 import json
@@ -20,12 +20,11 @@ from taskq.cli.command import (
     Command,
     cluster_options,
     connected,
-    on_command_line,
     set_current_task,
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_arguments
-from taskq.cli.submit.option_flags import task_flags
+from taskq.cli.submit.option_flags import empty_as_none, given_flags, task_flags
 from taskq.cli.submit.payload_file import warn_unless_json
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
@@ -87,7 +86,7 @@ def _check_flow_options(options: dict[str, Any]) -> None:
     """Raises click.UsageError if flow control options, such as `--unique`, are inconsistent."""
     try:
         # Building a dummy request runs the client's validation.
-        checked_options = {name: options[name] for name in OPTION_OF_TERM.values()}
+        checked_options = {name: options[name] for name in options.keys() & OPTION_OF_TERM.values()}
         make_command(queue="any", payload=b"", name="", options=checked_options)
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
@@ -116,7 +115,7 @@ def report_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
     "--function",
     "is_function",
     is_flag=True,
-    help="Apply the options that a worker has published for NAME, and check the arguments.",
+    help="Require that a worker has published NAME, and check the arguments.",
 )
 @click.option("--json-args", metavar="JSON", help="Arguments: '[1, 2]' or '{\"path\": \"a.txt\"}'.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
@@ -151,19 +150,17 @@ def submit_command(
     taskq submit --function shop shop.greet --json-args '{"name": "Ann"}'
     taskq submit --app shop:app shop.greet --json-args '["Ann"]'
 
-    With --function or --app, the options of @app.task apply unless a flag overrides them.
-    --function gets these options from the cluster, and treats the content of --file like
-    --json-args. --app imports them from your code, and takes the task's name as the first argument.
-    Without either option, only the flags apply.
+    The options of @app.task apply unless a flag overrides them. They come from the cluster, where
+    workers publish them. --function also checks the arguments, and treats the content of --file
+    like --json-args. --app imports the options from your code, and takes the task's name as the
+    first argument.
     """
     payload, headers = payload_of(json_args, file)
     _check_waiting(wait, timeout, no_output)
     # --app and --function build a `TaskSpec`. Without them, `payload` is submitted directly.
     spec: TaskSpec | None = None
     keys = AppKeys()  # Decrypts the output and the result. Without --app, it has no keys.
-    explicit_options = {
-        option: value for option, value in options.items() if on_command_line(option)
-    }
+    explicit_options = given_flags(options)
     _check_source(name, app_name, file, is_function=is_function)
     if app_name is not None:
         arguments = [] if json_args is None else json_arguments(json_args)
@@ -171,9 +168,10 @@ def submit_command(
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
     elif not is_function:
+        headers = with_headers(headers, options["headers"])
+        options = empty_as_none(explicit_options) | {"headers": headers}
         _check_flow_options(options)
-        options["headers"] = with_headers(headers, options["headers"])
-        warn_unless_json(file, payload, options["headers"])
+        warn_unless_json(file, payload, headers)
     with connected(url, request_timeout) as client:
         if is_function:
             arguments = _function_arguments(json_args, file, payload)
@@ -243,15 +241,10 @@ def _function_spec(
         known = client.call(ALL_NAMES).functions
         # Suggest similar names. `with_similar` is a generator, which `finish` runs to its end.
         raise finish(with_similar(error, request.name, known)) from None
-    # An empty flag, such as --unique "", removes the published option.
-    options = dict(overrides)
-    for name, value in overrides.items():
-        if value in ("", ("",)):  # The value of a repeatable flag is a tuple.
-            options[name] = None
     try:
         if not isinstance(arguments, dict):
             arguments = function.by_name(arguments)
-        return finish(function.spec(arguments, options))
+        return finish(function.spec(arguments, empty_as_none(overrides)))
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{error}.") from None
 

@@ -5,7 +5,8 @@ from datetime import datetime, tzinfo
 from typing import Literal, Protocol, TypedDict
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range, wall_ms
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, passed_of
+from taskq.client.submitting.marks import marked
 from taskq.cron.due_times import check_cron, zone_of
 from taskq.cron.schedules import canonical, put_warnings, timing_of
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
@@ -93,7 +94,7 @@ def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
     # In a schedule, `name` is the schedule's own name, and `task` is the name of the task.
     fields["name"] = name
     fields["task"] = spec.name
-    return PutSchedule(**fields)
+    return marked(PutSchedule(**fields), passed_of(spec))
 
 
 def _with_options(command: PutSchedule, options: ScheduleOptions) -> PutSchedule:

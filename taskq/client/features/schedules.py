@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Unpack
 from uuid import UUID
 
+from taskq.client.by_name import completed_request
 from taskq.client.calls.batch import batch_answers
 from taskq.client.calls.moment import wall_ms
 from taskq.client.core import (
@@ -232,7 +233,8 @@ class AsyncSchedules(ClientPart):
         Raises TypeError or ValueError if an option is invalid, and warns about options that are
         easy to misunderstand. A new schedule whose `end` has passed is refused.
         """
-        await self._client.call(put_command(name, spec_of(task), options))
+        command = put_command(name, spec_of(task), options)
+        await self._client.call(await completed_request(self._client, command))
         return self[name]
 
     async def delete(self, name: str) -> bool:

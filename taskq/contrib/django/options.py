@@ -18,7 +18,7 @@ from taskq.app.keys import Tags, check_names, fixed_tags, tags_of_call
 from taskq.app.options import part_ms
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, set_passed
 from taskq.client.submitting.options import TaskOptions
 from taskq.contrib.django import results
 from taskq.contrib.django.framework import Task, TaskResult, errors_of_both
@@ -165,6 +165,7 @@ class BackendOptions:
             task_id=result.id or None,
             tags=TaskTags(task).of_call(result.args, result.kwargs) if tags_option else None,
         )
+        set_passed(spec, None)  # Django's tasks are not published, and the spec has all options.
         if self.codec is not None:
             seal_spec(spec, self.codec.first, nonce)  # encrypts the payload with the first key
         return spec

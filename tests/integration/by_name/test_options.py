@@ -1,0 +1,270 @@
+"""Which options a submit by name takes from the published function, and how they are looked up."""
+
+import asyncio
+import base64
+import copy
+import dataclasses
+import time
+from datetime import UTC, date, datetime, timedelta
+
+import pytest
+
+import taskq
+from taskq import TaskSpec
+from taskq.client.submitting import lookups
+from taskq.client.submitting.marks import MARK_HEADER
+from taskq.commands import ListTasks, SubmitTask
+from taskq.messages.catalogue import GetFunction
+from taskq.messages.flow import Enqueue
+from taskq.testing import Broker
+
+KEY = base64.urlsafe_b64encode(bytes(range(32))).decode()
+ALL_OPTIONS = {
+    "priority": "high",
+    "ttl": 60,
+    "run_timeout": timedelta(minutes=1),
+    "max_retries": 1,
+    "backoff": 7,
+    "backoff_max": 70,
+    "keep_result": False,
+    "unique": True,
+    "unique_for": 60,
+    "lane": "customer",
+    "lane_concurrency": 2,
+    "lane_rate": "5/s",
+    "limits": ["bank"],
+    "until_end": True,
+    "tags": ["day", "team:billing"],
+    "keep_args": True,
+    "total_timeout": 600,
+}
+
+
+def last_task(requests):
+    """Returns the last submitted task without its id."""
+    submit = next(sent for sent in reversed(requests) if type(sent) in (SubmitTask, Enqueue))
+    task = submit.tasks[0] if type(submit) is Enqueue else submit
+    return task._replace(id=None)
+
+
+def lookup_count(requests):
+    return sum(type(request) is GetFunction for request in requests)
+
+
+@pytest.mark.parametrize(
+    ("declared", "given"),
+    [
+        ({}, {}),
+        ({}, {"priority": "low", "unique": "fixed"}),
+        (ALL_OPTIONS, {}),
+        (ALL_OPTIONS, {"priority": "normal", "max_retries": 3, "keep_result": True, "ttl": None}),
+        (ALL_OPTIONS, {"timeout": None, "backoff": 1, "delay": 5, "headers": {"origin": "shop"}}),
+        (ALL_OPTIONS, {"unique": None, "lane": None, "limits": None, "keep_args": False}),
+        (ALL_OPTIONS, {"unique": "fixed", "lane": "ann", "tags": ["urgent"]}),
+        (ALL_OPTIONS, {"on_conflict": "replace"}),
+        ({"unique": ["customer"], "debounce": 5}, {}),
+        ({"unique": ["customer"], "hide_args": True}, {}),
+        ({"unique": ["customer"], "hide_args": True}, {"hide_args": False}),
+        ({"unique": ["customer"]}, {"hide_args": True}),
+        ({"unique": lambda customer: customer, "unique_for": 9}, {"unique": "fixed"}),
+        ({"at_most_once": True}, {}),
+        ({"at_most_once": True}, {"max_retries": 3}),
+        ({"at_most_once": True}, {"at_most_once": False}),
+    ],
+)
+def test_a_submit_by_name_equals_the_submit_from_the_app(
+    declared, given, broker, billing, shop, requests
+):
+    @billing.task(name="bill", **declared)
+    def bill(customer: str, day: date, currency: str = "EUR"): ...
+
+    broker.run(billing)
+    billing.limits.put("bank", concurrency=1)
+    bill.options(**given).submit("ann", date(2027, 1, 31))
+    from_app = last_task(requests)
+
+    shop.by_name("bill").options(**given).submit("ann", "2027-01-31")
+
+    assert last_task(requests) == from_app
+
+
+@pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
+@pytest.mark.usefixtures("charge")
+def test_a_spec_remembers_that_it_was_given_a_default(copied, shop):
+    spec = TaskSpec(queue="billing", name="charge", max_retries=3, unique=None)
+
+    assert shop.client.submit_spec(copied(spec)).status().max_retries == 3
+
+
+@pytest.mark.usefixtures("charge")
+def test_a_replaced_spec_still_takes_the_options_that_it_does_not_set(shop):
+    spec = dataclasses.replace(shop.by_name("charge").spec(17), priority="high")
+
+    status = shop.client.submit_spec(spec).status()
+
+    assert status.priority == 255
+    assert status.max_retries == 0
+
+
+@pytest.mark.parametrize("unique", [["order"], True])
+def test_a_caller_may_pass_arguments_that_the_workers_do_not_know(unique, broker, billing, shop):
+    billing.task(name="charge", unique=unique)(lambda order: None)
+    broker.run(billing)
+
+    first = shop.submit("charge", 17, coupon="spring")
+
+    assert shop.submit("charge", 17, coupon="spring").id == first.id
+    assert shop.submit("charge", 18, coupon="spring").id != first.id
+
+
+@pytest.mark.parametrize(
+    ("declared", "kwargs", "option"),
+    [
+        ({"unique": lambda amount: amount}, {"amount": 1}, "unique"),
+        ({"lane": lambda amount: amount}, {"amount": 1}, "lane"),
+        ({"unique": ["amount"]}, {"amount": 1.5}, "unique"),
+        ({"unique": ["amount"]}, {"renamed": 1}, "unique"),
+    ],
+)
+def test_a_key_that_cannot_be_computed_must_be_given(
+    declared, kwargs, option, broker, billing, shop
+):
+    billing.task(name="pay", **declared)(lambda amount: None)
+    broker.run(billing)
+
+    with pytest.raises(taskq.InvalidRequest, match=option):
+        shop.submit("pay", **kwargs)
+    shop.by_name("pay").options(**{option: "given"}).submit(**kwargs)
+    shop.by_name("pay").options(**{option: None}).submit(**kwargs)
+
+    assert len(list(shop.client.tasks())) == 2
+
+
+def test_an_encrypted_function_needs_its_key_given_and_shows_no_argument(broker, requests):
+    pytest.importorskip("cryptography")
+    codec = taskq.Encrypted([KEY])
+    with taskq.App(broker.url, codec=codec) as billing, taskq.App(broker.url, codec=codec) as shop:
+        billing.task(name="pay", unique=True, max_retries=0, tags=["team:a"])(lambda card: card)
+        broker.run(billing)
+
+        with pytest.raises(taskq.InvalidRequest, match="unique"):
+            shop.submit("pay", "0815")
+        handle = shop.by_name("pay").options(unique="given").submit("0815")
+
+        assert last_task(requests).max_retries == 0
+        assert last_task(requests).terms == {"unique": "given", "tags": "team:a"}
+        broker.run(billing)
+        assert handle.result(timeout=0) == "0815"
+
+
+def test_a_spec_is_built_without_any_request(shop, requests):
+    shop.by_name("charge").spec(17)
+    shop.periodic(shop.by_name("charge").s(17), every=60)
+
+    assert requests == []
+
+
+def test_a_submit_from_the_app_needs_no_lookup(charge, requests):
+    charge.submit(17)
+
+    assert lookup_count(requests) == 0
+
+
+@pytest.mark.usefixtures("charge")
+def test_concurrent_submits_share_one_lookup(broker, requests):
+    async def submit():
+        async with broker.async_client() as client:
+            submits = [client.submit("billing", name="charge", unique=None) for _ in range(50)]
+            await asyncio.gather(*submits)
+
+    asyncio.run(submit())
+
+    assert lookup_count(requests) == 1
+
+
+class Clock:
+    """Replaces the module `time` in `lookups`, so that cached results expire only on request."""
+
+    def __init__(self):
+        self.now = 0.0
+        self.time = time.time
+
+    def monotonic(self):
+        return self.now
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    still = Clock()
+    monkeypatch.setattr(lookups, "time", still)
+    return still
+
+
+def test_the_options_of_a_deploy_apply_once_the_cache_has_expired(broker, billing, shop, clock):
+    billing.task(name="charge", max_retries=1)(lambda: None)
+    broker.run(billing)
+    shop.submit("charge")
+    del billing._tasks["charge"]
+    billing.task(name="charge", max_retries=2)(lambda: None)
+
+    assert shop.submit("charge").status().max_retries == 1
+    clock.now += lookups.CACHE_SECS
+    assert shop.submit("charge").status().max_retries == 2
+
+
+def test_a_missing_function_is_cached_only_briefly(broker, billing, shop, clock, requests):
+    billing.task(name="other")(lambda: None)
+    broker.run(billing)
+    for _ in range(20):
+        shop.submit("charge")
+    assert lookup_count(requests) == 1
+
+    billing.task(name="charge", max_retries=1)(lambda: None)
+    clock.now += lookups.MISS_SECS
+
+    assert shop.submit("charge").status().max_retries == 1
+
+
+def complete_one(client, queue):
+    """Submits and completes a task named "resize", as a worker in another language would."""
+    client.submit(queue, name="resize")
+    session = client.worker()
+    (task,) = session.claim([queue])
+    session.complete(task, b"")
+
+
+def test_the_tasks_of_workers_that_never_publish_are_not_marked(clock, requests):
+    with Broker(start=datetime.now(UTC) - timedelta(minutes=1)) as broker:
+        client = broker.client()
+        complete_one(client, "images")
+        clock.now += lookups.MISS_SECS
+        requests.clear()
+
+        for _ in range(5):
+            handle = client.submit("images", name="resize")
+            clock.now += 1
+
+        assert handle.status().headers == {}
+        assert lookup_count(requests) == 1
+        assert sum(type(request) is ListTasks for request in requests) == 1
+
+
+def test_tasks_are_still_marked_while_a_new_worker_may_be_about_to_publish(clock):
+    with Broker(start=datetime.now(UTC) + timedelta(hours=1)) as broker:
+        client = broker.client()
+        complete_one(client, "images")
+        clock.now += lookups.MISS_SECS
+
+        assert MARK_HEADER in client.submit("images", name="resize").status().headers
+
+
+def test_tasks_are_still_marked_if_their_function_is_published_for_another_queue(clock):
+    with Broker(start=datetime.now(UTC) - timedelta(minutes=1)) as broker:
+        with taskq.App(broker.url, queue="images") as app:
+            app.task(name="resize")(lambda: None)
+            app.sync_schedules(force=True)
+        client = broker.client()
+        complete_one(client, "bulk")
+        clock.now += lookups.MISS_SECS
+
+        assert MARK_HEADER in client.submit("bulk", name="resize").status().headers
