@@ -45,9 +45,12 @@ from taskq.client.submission import (
     TaskSpec,
     as_spec,
     make_command,
+    passed_of,
 )
 from taskq.client.submitting.failures import converting_handles
 from taskq.client.submitting.keywords import takes
+from taskq.client.submitting.lookups import prepared
+from taskq.client.submitting.marks import Passed, passed_in
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
 from taskq.errors import ConnectionFailed, OutcomeUnknown
 from taskq.messages.flow import Submit
@@ -165,7 +168,8 @@ class Client:
         retry_full: bool = False,
         **options: Any,
     ) -> TaskHandle:
-        return self._submit(make_command(queue, payload, name, options), timeout, retry_full)
+        command = make_command(queue, payload, name, options)
+        return self._submit(command, passed_in(options), timeout, retry_full)
 
     def submit_spec(
         self,
@@ -179,15 +183,19 @@ class Client:
         - `task`: a `TaskSpec`, or a mapping with its fields.
         - `timeout`, `retry_full`: as in `submit`.
         """
-        return self._submit(as_spec(task).command(), timeout, retry_full)
+        return self._submit(as_spec(task).command(), passed_of(task), timeout, retry_full)
 
-    def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
+    def _submit(
+        self, command: Submit, passed: Passed, timeout: Duration | None, retry_full: bool
+    ) -> TaskHandle:
         pipeline = current_pipeline(self.core.channel)
         if pipeline is None:
-            handle = finish(thread_core(self)._submit(command, timeout, retry_full))
+            handle = finish(thread_core(self)._submit(command, passed, timeout, retry_full))
             return _blocking_handle(self, handle)
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
+        if passed is not None and command.name:
+            command = prepared(self.core.channel, command, passed)
         submit = pipeline.put(command, seconds, bool(retry_full))
         # `_read_ahead` records the order of the submits, so that their results can be prefetched.
         return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))

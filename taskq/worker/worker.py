@@ -68,6 +68,7 @@ from taskq.worker.life_cycle import LifeCycle
 from taskq.worker.lingering_runs import LingeringRuns
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.records import OffLoop, replay
+from taskq.worker.marked_tasks import CompletingClient
 from taskq.worker.outcomes import (
     WarningClient,
     answered,
@@ -340,7 +341,7 @@ class Worker:
         client = AsyncClient(self.url, name=self.name)
         link_class = SessionLink if self._has_pool else CautiousLink
         link = link_class(
-            WarningClient(client),
+            WarningClient(CompletingClient(client)),
             self.name,
             self._concurrency,
             self._timing.heartbeat_secs,

@@ -29,6 +29,7 @@ from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import CallContext, node_stopping_error, served
 from cluster.gateway.upstream.broker import TIMEOUT_SECS, Broker, Caller
+from cluster.gateway.upstream.by_name import call_completed
 from cluster.gateway.upstream.ids import with_ids
 from cluster.gateway.upstream.memory import Reservation, answer_memory
 from taskq.commands import ClaimTask, SubmitTasks
@@ -193,8 +194,8 @@ class Calls:
             return await self._claim(caller, command, context, reservation)
         # Repeat with ever shorter queries, until the reply fits or the query cannot be shortened.
         while True:
-            reply = await self._broker.call(
-                caller, command, _secs_for(command, context), reservation
+            reply = await call_completed(
+                self._broker, caller, command, _secs_for(command, context), reservation
             )
             if isinstance(reply, BatchReply):
                 if row.shape in _SUBMITS:

@@ -39,6 +39,7 @@ from cluster.gateway.rest.fields import (
 )
 from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.client.display.notation import REST, converted, name_in
+from taskq.client.submitting.marks import MARK_NAMES, marked
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
     Content,
@@ -225,6 +226,7 @@ def command_of(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, A
     properties = {
         name: value for name, value in properties.items() if not _is_unset(fields.get(name), value)
     }
+    passed = _options_in(shape, properties)
     values = {**fixed, **_take_task(shape, properties), **_take_rate(shape, properties)}
     # Read the contents and the nested records.
     for name, kind in kinds_of(shape).items():
@@ -257,7 +259,16 @@ def command_of(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, A
     task_name = values.get("task", values.get("name"))
     if task_name == GRAPH_NAME and makes_task(shape):
         yield from _check_graph(values)
-    return shape(**values)
+    # An option may be set to its default, so record it before the task gets its function's options.
+    return marked(shape(**values), passed) if passed else shape(**values)
+
+
+def _options_in(shape: type, properties: dict[str, Any]) -> list[str]:
+    """Returns the options that a new task sets. This renames any aliases in `properties`."""
+    if not makes_task(shape):
+        return []
+    rename_aliases(properties, fields_by_name(shape))
+    return [name for name in MARK_NAMES.intersection(properties) if properties[name] is not None]
 
 
 def _check_graph(values: dict[str, Any]) -> Steps[None]:
@@ -288,7 +299,6 @@ def _take_task(shape: type, properties: dict[str, Any]) -> dict[str, Any]:
     """Removes a new task's headers, payload and terms from `properties`, and returns them."""
     if not makes_task(shape):
         return {}
-    rename_aliases(properties, fields_by_name(shape))
     headers = dict(fields_by_name(shape)["headers"].read(properties.pop("headers", {})))
     values: dict[str, Any] = {"headers": headers, "payload": read_payload(properties, headers)}
     if TERMS in kinds_of(shape):

@@ -61,6 +61,7 @@ from cluster.gateway.rest.streams import Streams, cancel_on_disconnect
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.talking import NewSignal, location_of, status_of
 from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.by_name import complete
 from cluster.gateway.upstream.context import Context
 from cluster.gateway.upstream.memory import WEIGHT
 from taskq.client.display.notation import REST, converted
@@ -198,7 +199,8 @@ class _Handlers:
         # `repeatable` derives the command's id from the header Idempotency-Key. `scope` makes the
         # same header value give different ids for different resources.
         scope = f"{request.method} {route.path.format_map(names)}"
-        reply = await self._call(request, caller, repeatable(request, scope, command))
+        command = await complete(self._broker, caller, repeatable(request, scope, command))
+        reply = await self._call(request, caller, command)
         response = await _response(request, route, reply)
         response.headers.update(_warning_headers(command, rate))
         return response
@@ -221,6 +223,8 @@ class _Handlers:
         command = repeatable(request, route.path, Deliver(*fields))
         if wants_check:
             await self._check(request, caller, command)
+        else:  # With `check`, `start` has its function's options already.
+            command = await complete(self._broker, caller, command)
         trace_context = context_of(request.headers.items())
         command = carrying(command, trace_context)
         # `ask` tells the cluster that the sender will read the workflow's answer.

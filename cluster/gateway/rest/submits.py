@@ -24,6 +24,7 @@ from cluster.gateway.rest.documents import (
     write_reply,
 )
 from cluster.gateway.upstream.broker import Broker, Caller
+from cluster.gateway.upstream.by_name import complete
 from cluster.gateway.upstream.ids import with_ids
 from taskq.commands import QueryStatus, SubmitTask, SubmitTasks
 from taskq.errors import NotFound
@@ -68,6 +69,7 @@ class Submits:
         key: str | None,
     ) -> Response:
         task = await body_of(request).paced(read_task(properties, queue, key))
+        task = await complete(self._broker, caller, task)
         document, status = await self.send(request, caller, task)
         return JSONResponse(document, status, location_of(request, document))
 
@@ -112,6 +114,7 @@ class Submits:
         body = body_of(request)
         tasks = await body.paced(read_batch(properties, queue, key))
         atomic = fields_by_name(Enqueue)["atomic"].read(properties.get("atomic", False))
+        tasks = (await complete(self._broker, caller, Enqueue(tasks))).tasks
         answer_class = Enqueued if atomic or any(map(_has_client_terms, tasks)) else Submitted
         trace_context = context_of(request.headers.items())
         if atomic or any(task.terms for task in tasks):

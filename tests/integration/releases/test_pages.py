@@ -24,6 +24,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 # Texts as the release has them in its pages or tests, and as they are now. List only messages for
 # people that have new words, results that the release had wrong, and steps that are not played.
 REWORDED = {
+    # In the release, a submit by gRPC did not get the retries of its function.
+    "TASK_STATE_COMPLETED Hello, Ann 3": "TASK_STATE_COMPLETED Hello, Ann 10",
     # The tutorial is played from after its installation.
     "pip install --quiet 'taskq": "pip install --quiet --find-links . 'taskq",
     # The release reported success for a batch with a refused task, and for a refused row.
