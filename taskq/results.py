@@ -380,8 +380,8 @@ class Cause(NamedTuple):
     worker_name: Annotated[Short, "display name of that worker"] = ""
     # How often a worker has returned the task because it had no function with that name.
     unknown_releases: Annotated[Count, "releases by workers that do not know its name"] = 0
-    error: Annotated[Words, "last line of the error that caused the retry"] = ""
-    held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
+    error: Annotated[Words, "the error that caused the retry, or why children do not fit"] = ""
+    held_by: Annotated[Words, "the lane, limit, block, task or full queue that holds it back"] = ""
     # Depending on `code`, this counts one of the following:
     # - the running tasks of a lane or limit;
     # - the tasks of a lane or limit that have started in the current rate period;

@@ -25,6 +25,7 @@ from taskq.results import (
     TaskView,
     WorkerView,
 )
+from taskq.text.error_text import decisive_error
 from taskq.text.failure_groups import FailureGroups
 from taskq.text.waiting_text import waiting_text, waiting_words
 
@@ -292,7 +293,7 @@ def worker_status(view: WorkerView) -> WorkerStatus:
 def outcome_of(view: TaskView) -> bytes | None:
     """Returns the result of a task that has ended.
 
-    Raises TaskFailed with the last error text of the worker, TaskCancelled or TaskExpired.
+    Raises TaskFailed with the error that the task has died of, TaskCancelled or TaskExpired.
     """
     state = TaskState(view.state)
     assert state in FINAL_STATES, state
@@ -301,7 +302,7 @@ def outcome_of(view: TaskView) -> bytes | None:
     task_id = str(UUID(bytes=view.task_id))
     if state is TaskState.DEAD:
         error = view.attempts[-1].error if view.attempts else ""
-        raise TaskFailed(task_id, error or view.reason or "the task is dead")
+        raise TaskFailed(task_id, decisive_error(view.reason, error) or "the task is dead")
     if state is TaskState.CANCELLED:
         raise TaskCancelled(task_id, view.reason or f"task {task_id} was cancelled")
     raise TaskExpired(

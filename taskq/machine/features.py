@@ -15,7 +15,9 @@ from taskq.machine.steps.feature import STEPS
 # The features run in this order at the end of each log entry. STEPS is first because it may end
 # tasks. FLOW must see the tasks that the earlier features have submitted or ended. OUTPUT is last
 # because it needs all ended tasks, and never submits or ends a task itself.
-FEATURES = (STEPS, SCHEDULES, CATALOGUE, MAPS, FLOW, OUTPUT)
+# A redrive asks them in the same order. CATALOGUE changes the task, so it follows STEPS and FLOW,
+# which may refuse.
+FEATURES = (STEPS, SCHEDULES, MAPS, FLOW, CATALOGUE, OUTPUT)
 
 
 def families_of(features: tuple[Feature, ...]) -> frozenset[bytes]:

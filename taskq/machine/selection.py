@@ -8,11 +8,19 @@ selection.
 
 from collections.abc import Callable
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.machine.rules.actions import is_later, not_found, version_of
-from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnIds, ActOnTasks
+from taskq.messages.actions import (
+    ACT_COUNT_MAX,
+    Acted,
+    Action,
+    ActOnIds,
+    ActOnTasks,
+    InternalAction,
+)
 from taskq.messages.search import Filter, SearchPage, SearchTasks, filter_of
 
 _NO_FILTER = Filter()
@@ -80,7 +88,11 @@ class TaskSelection:
             self._ids = self._ids[ACT_COUNT_MAX:]
             covered = self._covered(machine, batch, self._answer)
             if covered:
-                return self._entry(covered, self._versions(machine, covered))
+                entry = self._entry(covered, self._versions(machine, covered))
+                can_move_ahead = machine.state.runs(levels.READY_TASKS_MOVE_AHEAD)
+                if entry.action == Action.RUN_NOW and can_move_ahead:
+                    return entry._replace(action=InternalAction.RUN_NEXT.value)
+                return entry
         # Inaccessible tasks and missing tasks are both reported as "not found". Each batch lists
         # the inaccessible tasks first, which would give them away. Restore the request's order.
         positions = {task_id: position for position, task_id in enumerate(command.task_ids)}

@@ -58,6 +58,15 @@ class Action(StrEnum):
     PURGE = "purge"
 
 
+class InternalAction(StrEnum):
+    """The further actions of `ActOnIds`, from feature level 7 on. Clients cannot request them."""
+
+    # What the leader makes of `run_now` with ids. It also gives ready tasks the highest priority.
+    RUN_NEXT = "run_next"
+    # Makes dead letters of waiting tasks that must not run twice, after a restore or a recovery.
+    END_AFTER_RESTORE = "end_after_restore"
+
+
 class SkipReason(StrEnum):
     """The reason why an action skipped a task. Later versions may add reasons."""
 
@@ -68,7 +77,7 @@ class SkipReason(StrEnum):
     KEY_HELD = "key_held"  # another task holds its unique key
     NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
     LEFT_TO_PARENT = "left_to_parent"  # it is a child, so its parent must be redriven instead
-    UNDONE = "undone"  # the task or its parent has already run its compensation
+    UNDONE = "undone"  # the task or its parent has run its undos, or is a workflow that timed out
 
 
 ActionName = Annotated[Word, "`cancel`, `redrive`, `delete`, `run_now` or `purge`"]
@@ -108,7 +117,7 @@ class Acted(NamedTuple):
 
 
 @route("POST /v1/actions/purge", "End waiting tasks at once, also workflows", action="purge")
-@route("POST /v1/actions/run-now", "Run scheduled and retrying tasks now", action="run_now")
+@route("POST /v1/actions/run-now", "Run waiting tasks now, or move them ahead", action="run_now")
 @route("POST /v1/actions/delete", "Delete tasks", action="delete")
 @route("POST /v1/actions/redrive", "Run tasks again", action="redrive")
 @route("POST /v1/actions/cancel", "Cancel tasks", action="cancel")
@@ -135,7 +144,8 @@ class ActOnTasks(NamedTuple):
 
     `delete` removes tasks that are not running. Waiting tasks are cancelled first.
 
-    `run_now` makes scheduled and retrying tasks ready.
+    `run_now` makes scheduled and retrying tasks ready. From feature level 7 on, it gives the
+    highest priority to the ready tasks in `task_ids`, unless their `lane_concurrency` is 1.
 
     `purge` cancels waiting tasks, like PurgeQueue. Workflows end immediately without running any
     code, unless they have compensation pending.
@@ -178,6 +188,7 @@ class ActOnIds(NamedTuple):
     The log contains the selected ids instead of the filter. The filter alone would not be enough,
     because the selection also depends on the caller's API key.
 
+    - `action`: an `Action` or an `InternalAction`.
     - `versions`: each task's version when it was selected (`version_of` in `rules/actions.py`). An
       empty list accepts any version.
     - `by_state`: whether to skip tasks that entered their state after `as_of_wall_ms`.

@@ -74,7 +74,7 @@ class Terms(NamedTuple):
     lane_rate: str = ""  # how many tasks of the lane may start per period
     until_end: bool = False  # whether the task keeps its concurrency slots between runs
     at_most_once: bool = False  # whether the task dies if a run ends without a report
-    total_timeout_ms: int = 0  # the task is cancelled this long after it was first due
+    total_timeout_ms: int = 0  # the task is stopped this long after it was first due
 
 
 class TermRule(NamedTuple):

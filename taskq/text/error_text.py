@@ -89,6 +89,10 @@ _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
 # Captures the line number at the end of such a frame.
 _POSITION = re.compile(r":([0-9]{1,9})(?::[0-9]+)?\)?(?: \{)?$")
+# Matches the start of the reasons from `timed_out_text` and `interrupted_text`.
+_ENDED_BY_CLUSTER = re.compile(
+    r"total_timeout of [0-9]+ ms ran out|not run again \(at_most_once\): "
+)
 _LIBRARY = re.compile(r"node_modules|(?:site|dist)-packages|/lib/python3|^(?:node:|internal/|<)")
 
 
@@ -323,6 +327,22 @@ def summary(error: str) -> str:
 def interrupted_text(how: str) -> str:
     """Returns why a task with `at_most_once` is dead. `how` says what has ended its run."""
     return f"not run again (at_most_once): {how}, and its work may or may not be done"
+
+
+def timed_out_text(total_timeout_ms: int) -> str:
+    """Returns the start of the reason of a task that has exceeded its total timeout."""
+    return f"total_timeout of {total_timeout_ms} ms ran out"
+
+
+def decisive_error(reason: str, attempt_error: str) -> str:
+    """Returns the error that a task reports, given its reason and its last attempt's error.
+
+    A total timeout or a restore ends a task between two attempts, or stops an attempt. That
+    attempt's error is then not the cause of death.
+    """
+    if _ENDED_BY_CLUSTER.match(reason):
+        return reason
+    return attempt_error or reason
 
 
 def last_line(error: str) -> str:

@@ -84,7 +84,9 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             if cause.used and awaits_several_tasks(cause.note):
                 remaining = f" ({cause.used:,} not ended yet)"
             awaited = cause.note or "the result of a step"
-            return f"It is waiting for {awaited}{remaining}{end}."
+            # `cause.error` says why a parent's children do not fit.
+            obstacle = f" Cause: {cause.error}." if cause.error else ""
+            return f"It is waiting for {awaited}{remaining}{end}.{obstacle}"
         case WaitCode.NO_LEADER:
             return "This node knows no leader, so it hands out no task."
     return _flow_control_text(cause, until)
@@ -166,6 +168,8 @@ def waiting_words(cause: Cause) -> str:
             return _busy(cause)
         case WaitCode.DISK_FULL:
             return "disk full, workers busy"
+        case WaitCode.SUSPENDED if cause.held_by:
+            return f"suspended: no room in {cause.held_by}"
     phrase = cause.code.replace("_", " ")
     return f"{phrase}: {cause.held_by}" if cause.held_by else phrase
 

@@ -239,3 +239,18 @@ def test_errors_that_wrap_another_error() -> None:
         text = describe(error)
         assert phrase in text
         assert error_text.cause_of(text).place == "KeyError at test_parsed_texts.py, in raised"
+
+
+@pytest.mark.parametrize(
+    ("reason", "released"),
+    [
+        (error_text.timed_out_text(5), "total_timeout of 5 ms ran out"),
+        (
+            error_text.interrupted_text("x"),
+            "not run again (at_most_once): x, and its work may or may not be done",
+        ),
+    ],
+)
+def test_reasons_that_replace_the_error_of_the_last_attempt(reason: str, released: str) -> None:
+    assert reason == released
+    assert error_text.decisive_error(reason, "OSError: no") == reason

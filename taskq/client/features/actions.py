@@ -175,7 +175,12 @@ class AsyncActions(ClientPart):
         "Makes dead tasks ready again, as well as cancelled or expired tasks with `keep_args`.",
     )
     delete = _method(_act, Action.DELETE, "Deletes tasks that are not running, and their results.")
-    run_now = _method(_act, Action.RUN_NOW, "Makes scheduled and retrying tasks ready at once.")
+    run_now = _method(
+        _act,
+        Action.RUN_NOW,
+        "Makes scheduled and retrying tasks ready at once.\n\n"
+        "From feature level 7 on, the ready tasks in `task_ids` get the highest priority.",
+    )
     purge = _method(
         _act,
         Action.PURGE,

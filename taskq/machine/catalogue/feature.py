@@ -12,6 +12,7 @@ from taskq.errors import Refusal
 from taskq.limits import MIB
 from taskq.machine.catalogue.memory import COUNTS, DEFINITION, FAMILY, Catalogue, charge, full_name
 from taskq.machine.catalogue.publishing import delete_function, not_found, publish_functions
+from taskq.machine.catalogue.timeouts import raise_timeout
 from taskq.machine.live.feature import Feature, Tally
 from taskq.machine.live.scope import BEHIND, KeyScope, asked_queue, covers, prefix_of
 from taskq.machine.live.state import State
@@ -106,4 +107,5 @@ CATALOGUE = Feature(
     growing=(PublishFunctions,),  # refused while the disk is nearly full
     families=(FAMILY,),
     tally=_CatalogueTally,
+    redrive=raise_timeout,
 )

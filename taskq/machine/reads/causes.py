@@ -284,7 +284,11 @@ def _of_state(context: _QueryContext, task: Task) -> Cause:
     if task.state == SCHEDULED:
         if task.due_clock == NO_DUE or task.steps & SUSPENDED:
             # The task waits for an event, which flow control or the workflow feature can name.
-            return state.ask("cause", task) or Cause(WaitCode.SCHEDULED.value, task.queue)
+            cause = state.ask("cause", task) or Cause(WaitCode.SCHEDULED.value, task.queue)
+            # For a parent that waits for room, `held_by` is the queue of its children.
+            if cause.error and not covers(context.scope, cause.held_by):
+                return cause._replace(held_by="", error="")
+            return cause
         code = WaitCode.SCHEDULED
         if task.token and task.outcome == DID_RELEASE:
             # A worker has claimed the task before, and has returned it with a delay.

@@ -27,7 +27,7 @@ from taskq.machine.rules.ending import (
 from taskq.machine.rules.outcome import count_failure, end_lease, fail_run
 from taskq.machine.rules.release import release_unfinished
 from taskq.machine.rules.schedule import promote
-from taskq.machine.rules.total_timeout import cancel_overdue
+from taskq.machine.rules.total_timeout import stop_overdue
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import DEAD, RAN_OUT, WAS_TAKEN, Task
 from taskq.results import Deregistered, Done
@@ -185,7 +185,7 @@ def _end_overdue_tasks(state: State, limit: int) -> None:
             task.ttl_deadline = 0
             expire(state, task)
         else:
-            cancel_overdue(state, task)
+            stop_overdue(state, task)
 
 
 def deregister_worker(state: State, command: DeregisterWorker) -> Deregistered:

@@ -1,42 +1,27 @@
-"""Cancels a task whose option `total_timeout` has run out.
+"""Stops a task whose option `total_timeout` has run out, and makes it a dead letter.
 
 The countdown begins when the task first becomes ready, and never pauses (`live/moves.py`). It stops
-when the task ends or dies. A redrive removes the option.
+when the task ends or dies. A redrive starts it again.
 
-The cancellation is an ordinary one without force, so a running task or a workflow ends only later.
-Until then, `Task.reason` holds the reason with which it will end.
+The task is stopped like a task that is cancelled without force, so a running task or a workflow
+ends only later. Until then, `Task.reason` holds the reason with which it will end. That reason also
+tells `end_stopped` that nobody has cancelled the task.
+
+Below feature level 7, the task ends as cancelled, and a redrive removes the option.
 """
 
 from taskq.machine.live.state import State
-from taskq.machine.rules.cancel import cancel
-from taskq.machine.rules.ending import attempt_summary
-from taskq.machine.store.task import CANCEL_STORED, LEASED, ROLLS_BACK, Task
-from taskq.text.error_text import REASON_SIZE_MAX
+from taskq.machine.rules.cancel import request_stop, set_reason
+from taskq.machine.rules.ending import timeout_reason
+from taskq.machine.store.task import CANCEL_STORED, ROLLS_BACK, Task
 
 
-def cancel_overdue(state: State, task: Task) -> None:
-    """Cancels a task at the end of its total timeout, and saves it.
+def stop_overdue(state: State, task: Task) -> None:
+    """Stops a task at the end of its total timeout, and saves it.
 
     A task that is already being cancelled or is rolling back keeps its own outcome and reason.
     """
     is_ending = task.cancel_requested or bool(task.steps & (CANCEL_STORED | ROLLS_BACK))
+    set_reason(state, task, task.reason if is_ending else timeout_reason(state, task))
     if not is_ending:
-        task.reason = _reason(state, task)
-    if task.state == LEASED:
-        state.tasks.save_progress(task)
-    else:
-        state.tasks.save(task)
-    if not is_ending:
-        cancel(state, task, force=False)
-
-
-def _reason(state: State, task: Task) -> str:
-    """Returns a text that names the total timeout, and the last unsuccessful attempt if any."""
-    assert task.terms is not None, "a total timeout without its option"
-    reason = f"total_timeout of {task.terms.total_timeout_ms} ms ran out"
-    # The attempt that is running has no record yet.
-    number = task.attempt - 1 if task.state == LEASED else task.attempt
-    attempt = attempt_summary(state, task, number)
-    if attempt:
-        reason += f"; {attempt}"
-    return reason[:REASON_SIZE_MAX]
+        request_stop(state, task, force=False)

@@ -13,6 +13,7 @@ from typing import Final
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
+from taskq.machine.flow.room import Bound, why_exceeded
 from taskq.machine.flow.unique import find_hold, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
@@ -26,7 +27,7 @@ from taskq.machine.steps.answers import dead_holder
 from taskq.machine.steps.deadlocks import fatal_cycle
 from taskq.machine.steps.lingering import may_linger
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
+from taskq.machine.steps.records import LOOK, ROOM, SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
 from taskq.machine.steps.signals import awaits_redrive, is_unread
 from taskq.machine.store.task import (
@@ -60,6 +61,8 @@ _SHOWN_COUNT: Final = 200
 _PAGE_SIZE: Final = 2 * MIB
 # Steps of these kinds encode their values like the task's payload. All other values are JSON.
 _FUNCTION_KINDS: Final = ("step", "child")
+# The maximum number of waiting lists that are searched for a parent that waits for room.
+_WAITING_LISTS_SEEN_MAX: Final = 50
 
 
 def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPage | Refusal:
@@ -337,7 +340,7 @@ def why_suspended(state: State, task: Task) -> Cause | None:
     # A suspended task may have a due time of its own. That time is shown only if the task waits for
     # capacity (`ROOM_NOTE`). In other waits, it is merely the time of the next poll.
     pause_wall_ms = due_wall_ms(state, task) if head.note == ROOM_NOTE else 0
-    return Cause(
+    cause = Cause(
         WaitCode.SUSPENDED.value,
         task.queue,
         since_wall_ms=task.moved_wall,
@@ -345,3 +348,22 @@ def why_suspended(state: State, task: Task) -> Cause | None:
         used=head.open_children,
         note=head.note,
     )
+    bound = _awaited_bound(state, task) if head.note == ROOM_NOTE else None
+    refusal = None if bound is None else why_exceeded(state, bound)
+    if bound is None or refusal is None:
+        return cause
+    return cause._replace(held_by=bound.queue, error=refusal.message)
+
+
+def _awaited_bound(state: State, task: Task) -> Bound | None:
+    """Returns the bound in whose waiting list a parent is (`room.py`), if that is found quickly."""
+    first_poll = LOOK + keys.u64(state.memory(Workflows).polls.low)
+    parent_suffix = keys.u64(task.submitted_wall) + task.id
+    # Each list has one poll, whose key ends with the list's packed bound.
+    for key, _ in state.view.scan(LOOK, first_poll, _WAITING_LISTS_SEEN_MAX):
+        packed_bound = key[len(first_poll) :]
+        record = state.view.get(ROOM + packed_bound + parent_suffix)
+        # The record begins with the token of the run that has waited. An older one is obsolete.
+        if record is not None and unpack(record)[0] == task.token:
+            return Bound(*unpack(packed_bound))
+    return None

@@ -148,6 +148,19 @@ def work_was_undone(state: State, task: Task) -> Refusal:
     return refuse(ErrorCode.WRONG_STATE, f"its undos have run; {advice}")
 
 
+def why_step_is_needed(state: State, task: Task) -> Refusal | None:
+    """Refuses a plain redrive of a workflow that may have reversed the work of its steps."""
+    if undo_state(state, task) in FINISHED_STATES:
+        return work_was_undone(state, task)
+    if not task.has_timed_out:
+        return None
+    text = (
+        "its total_timeout has cancelled it, and its code may have reversed finished steps;"
+        f" `taskq dead redrive {shown(task.id)}` needs --from STEP or --from-start"
+    )
+    return refuse(ErrorCode.WRONG_STATE, text)
+
+
 def status_of(state: State, task: Task) -> WorkflowStatus:
     """Returns the fields of a task's status that describe its undos and how to redrive it."""
     entry = last_entry(state, task)

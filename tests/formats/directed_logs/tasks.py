@@ -4,6 +4,8 @@ import random
 
 from taskq import commands
 from taskq.limits import MIB
+from taskq.messages.actions import ActOnIds
+from taskq.messages.catalogue import Function, PublishFunctions
 from tests.formats.directed_logs.script import QUEUE, TASK_NAME, WORKER_ID, reaches
 from tests.formats.random_commands.options import DAY_MS, ENCRYPTED_TYPE
 from tests.formats.random_commands.scene import ENCRYPTED_VALUE
@@ -145,3 +147,43 @@ def task_expires_after_a_failure(log):
     log.fail(log.start(ttl_ms=100))
     log.advance(10_000)
     log.advance(10_000)
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def total_timeout_of_a_waiting_task_runs_out(log):
+    log.submit(terms={"total_timeout_ms": "100"})
+    log.advance(100)
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def task_with_a_total_timeout_is_redriven(log):
+    run = log.start(terms={"total_timeout_ms": "100"})
+    log.kill(run)
+    log.apply(commands.RedriveDead([run.task_id]))
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def running_task_is_cancelled_after_its_total_timeout(log):
+    run = log.start(terms={"total_timeout_ms": "100"})
+    log.advance(100)
+    log.apply(commands.CancelTask(run.task_id))
+    log.fail(run)
+
+
+@reaches("DEAD_AFTER_RESTORE", level=6)
+def action_of_a_restore(log):
+    log.apply(ActOnIds("end_after_restore", [log.submit(terms={"at_most_once": "1"})]))
+
+
+@reaches("READY_TASKS_MOVE_AHEAD", level=6)
+def action_that_moves_a_task_ahead(log):
+    log.apply(ActOnIds("run_next", [log.submit()]))
+
+
+@reaches("REDRIVE_RAISES_TIMEOUT", level=6)
+def task_is_redriven_after_a_longer_timeout_was_published(log):
+    run = log.start(timeout_ms=1_000)
+    log.kill(run)
+    function = Function(QUEUE, TASK_NAME, "shop", b'{"timeout_ms":9000,"options":{}}')
+    log.apply(PublishFunctions("shop", bytes(32), [function]))
+    log.apply(commands.RedriveDead([run.task_id]))

@@ -239,3 +239,25 @@ def redriven_workflow_accepts_a_dead_child_with_any_payload(log):
     run = redrive_after_the_death_of_a_child(log)
     child = log.new_child("pack", payload=b"other", headers={steps.ANY_PAYLOAD_HEADER: "1"})
     log.store(run, children=[child])
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def workflow_handles_the_end_of_its_total_timeout(log):
+    run = log.start_workflow(terms={"total_timeout_ms": "100"})
+    log.advance(100)
+    log.suspend(run, cancelled=True)
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def workflow_dies_while_it_handles_the_end_of_its_total_timeout(log):
+    run = log.start_workflow(terms={"total_timeout_ms": "100"})
+    log.advance(100)
+    log.kill(run)
+    log.apply(commands.RedriveDead([run.task_id]))
+
+
+@reaches("QUEUE_SHARES", level=6)
+def redriven_workflow_repeats_a_dead_child_at_the_depth_limit(log):
+    run = redrive_after_the_death_of_a_child(log)
+    exceed_the_depth_limit(log)
+    log.store(run, children=[log.new_child("pack")])

@@ -92,8 +92,8 @@ def bank(lab: Lab, node: str) -> Iterator[Bank]:
         yield bank
 
 
-def reason_of_cancelled(handle: taskq.Handle) -> str:
-    with pytest.raises(taskq.TaskCancelled) as raised:
+def reason_of_dead(handle: taskq.Handle) -> str:
+    with pytest.raises(taskq.TaskFailed) as raised:
         handle.result(timeout=50)
     return raised.value.message
 
@@ -101,22 +101,20 @@ def reason_of_cancelled(handle: taskq.Handle) -> str:
 def test_a_running_task_is_stopped_and_not_retried(bank: Bank) -> None:
     bank.start_worker()
     handle = bank.limited("hang", **ENDLESS_RETRIES).submit()
-    assert reason_of_cancelled(handle) == REASON
+    assert reason_of_dead(handle) == REASON
     assert bank.effects() == ["begun", "stopped"]
 
 
-def test_retries_end_and_a_redrive_runs_without_the_limit(bank: Bank) -> None:
+def test_retries_end_and_a_redrive_runs_with_the_arguments(bank: Bank) -> None:
     bank.start_worker()
-    handle = bank.limited("charge", keep_args=True, **ENDLESS_RETRIES).submit("4711")
-    reason = reason_of_cancelled(handle)
+    handle = bank.limited("charge", **ENDLESS_RETRIES).submit("4711")
+    reason = reason_of_dead(handle)
     assert reason.startswith(REASON)
     assert "ConnectionError: 503" in reason
     assert len(bank.effects()) <= handle.status().attempt
 
-    bank.app.client.actions.redrive([handle.id])
-    # The redriven task outlives a later task that has the same limit.
-    reason_of_cancelled(bank.limited("hang").submit())
     (bank.lab.folder / "bank is up").touch()
+    bank.app.client.redrive([handle.id])
     assert handle.result(timeout=30) == "charged 4711"
 
 
@@ -132,7 +130,7 @@ def test_a_workflow_is_undone_although_its_worker_and_the_leader_are_killed(tmp_
             cluster.kill(asyncio.run(cluster.leader()))
             until(lambda: handle.status().cancel_requested, within_secs=40)
             bank.start_worker()
-            reason = reason_of_cancelled(handle)
+            reason = reason_of_dead(handle)
     assert reason.startswith(REASON)
     assert bank.effects().count("begun") == 1
     assert bank.effects()[-1] == "refund 4711"
@@ -145,9 +143,9 @@ def test_a_task_from_the_outbox_has_its_time_from_its_arrival(bank: Bank) -> Non
         outbox.create_table(connection)
         handle = outbox.add(connection, bank.limited("hang").spec())
     # The row waits for as long as the limit, because no relay runs yet.
-    reason_of_cancelled(bank.limited("hang").submit())
+    reason_of_dead(bank.limited("hang").submit())
     bank.start_worker(f"--outbox=sqlite:///{path}")
-    assert reason_of_cancelled(handle) == REASON
+    assert reason_of_dead(handle) == REASON
     assert bank.effects() == ["begun", "stopped"]
 
 

@@ -222,7 +222,7 @@ def test_a_total_timeout_ends_the_retries(eager_broker, app):
     handle = app.task(name="send", max_retries=1000, total_timeout=150)(calling(call)).submit()
     assert call.call_count == 3
     assert eager_broker.elapsed == 150
-    assert handle.status().state.name == "CANCELLED"
+    assert handle.status().state.name == "DEAD"
 
 
 def test_a_submit_waits_for_the_retries_of_one_child_after_another(app):

@@ -110,7 +110,7 @@ def test_the_total_timeout_of_a_waiting_child_ends_the_cycle_instead(bank):
     def pay(to):
         try:
             bank.credit.options(total_timeout=5).submit(to).result()
-        except taskq.TaskCancelled:
+        except taskq.TaskFailed:
             return
 
     handles = bank.transfers(pay, "a", "b")

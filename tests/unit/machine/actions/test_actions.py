@@ -20,7 +20,7 @@ WRONG = "wrong_state"
 # The state before -> after cancel, redrive, delete and run now, or why the task is skipped.
 TABLE = {
     "scheduled": ("cancelled", WRONG, None, "ready"),
-    "ready": ("cancelled", WRONG, None, WRONG),
+    "ready": ("cancelled", WRONG, None, "ready"),
     "leased": ("leased", WRONG, "running", WRONG),
     "retrying": ("cancelled", WRONG, None, "ready"),
     "completed": (WRONG, WRONG, None, WRONG),

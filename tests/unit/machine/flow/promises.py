@@ -283,7 +283,8 @@ class Life:
                     assert submit.task.ttl_ms, "it inherited a TTL"
                     assert self.twins.now >= submit.date + submit.task.ttl_ms, "it inherited a TTL"
             elif view.state == TaskState.DEAD:
-                assert work.is_fatal or work.failures > work.owner.task.max_retries, "no retries"
+                has_no_retry = work.is_fatal or work.failures > work.owner.task.max_retries
+                assert has_no_retry or view.reason.startswith("total_timeout"), "no retries"
                 self.dead[task_id] = work
             elif view.state == TaskState.CANCELLED and not work.is_cancelled:
                 later = self.submits[::-1]

@@ -9,7 +9,7 @@ from taskq.machine.flow.lines import memory
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
-from taskq.messages.actions import Action, ActOnIds
+from taskq.messages.actions import Action, ActOnIds, InternalAction
 from taskq.messages.needed import FindNeededTask
 from taskq.messages.terms import NO_TERMS, limit_names
 from tests.unit.machine.flow.twins import WORKER, Twins
@@ -177,7 +177,8 @@ class Life:
 
     def act(self):
         ids = list(dict.fromkeys(self.random.choices(self.ids[-20:], k=5)))
-        self.twins.do(*(ActOnIds(self.pick(*Action).value, ids) for _ in range(self.pick(1, 2))))
+        actions = [*Action, *InternalAction] if self.twins.level > 6 else list(Action)
+        self.twins.do(*(ActOnIds(self.pick(*actions).value, ids) for _ in range(self.pick(1, 2))))
 
     def limit(self):
         name = self.pick("x", "y")
@@ -203,6 +204,7 @@ class Life:
         *[pytest.param(seed, 4, marks=pytest.mark.slow) for seed in range(7, 12)],
         (12, 5),
         (13, 6),
+        (14, 7),
     ],
 )
 def test_a_life(seed, level, monkeypatch):

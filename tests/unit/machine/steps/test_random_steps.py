@@ -138,7 +138,9 @@ class Lives(Runs):
             *[lambda: c.TaskResult(*run, number(3) == 0, b"r", "no", pick([True, False]))] * 3,
             lambda: c.Nack(*run, pick([0, 5])),
             *[lambda: c.CancelTask(task_id, number(4) == 0)] * 2,
-            lambda: ActOnIds(pick(["redrive", "delete", "run_now"]), [task_id, pick(self.ids)]),
+            lambda: ActOnIds(
+                pick(["redrive", "delete", "run_now", "run_next"]), [task_id, pick(self.ids)]
+            ),
             lambda: pick([c.PurgeQueue("q", 2), flow.BlockTasks("x"), flow.UnblockTasks("x")]),
             lambda: pick([c.Retain(3), c.Configure(settings)]),
             *[lambda: c.Advance(pick([2, 100]))] * 2,
