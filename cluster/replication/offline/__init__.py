@@ -7,4 +7,5 @@
 - `repairing` repairs a damaged folder. `mending` gives it a state that runs after a loss.
 - `state_check` checks that a state is complete.
 - `alone` builds the identity and the log entries that a restore and a recovery both need.
+- `at_most_once` keeps both from repeating the tasks that have this option.
 """

@@ -86,6 +86,14 @@ def mend(folder: FolderRepair, draft: StateStore, skips: Mapping[int, int]) -> L
     return losses
 
 
+def apply_entries(draft: StateStore, entries: Iterable[Entry], skips: Mapping[int, int]) -> None:
+    """Applies the log entries that follow an undamaged draft, and writes the result to it."""
+    replay = _Replay(draft, skips, is_exact=True)
+    for entry in entries:
+        replay.apply(entry)
+    _write(replay.applier)
+
+
 class _BufferedState:
     """Implements the `StoredState` of the machine's mending on a store, and writes in batches."""
 

@@ -337,6 +337,9 @@ restore:
   from: ""
   # The id of a cluster, if the prefix has backups of several. `taskq backup list` shows them.
   cluster: ""
+  # Whether the restore may raise the feature level to 7, which ends the rollback to taskq 0.6.0.
+  # It does so only if a backup of level 6 has due tasks with at_most_once.
+  raiseLevel: false
 
 # How backup.to and restore.from reach S3.
 s3:

@@ -8,12 +8,18 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from taskq.cli.backup.at_most_once import (
+    confirm_raise,
+    dead_letter_fields,
+    dead_letter_text,
+    yes_option,
+)
 from taskq.cli.backup.files import cluster_option, opened, size_progress
 from taskq.cli.command import Command, Failure, json_option, on_command_line
 from taskq.cli.local.process import require_broker
@@ -43,9 +49,16 @@ if TYPE_CHECKING:
     " backup.",
 )
 @cluster_option
+@yes_option
 @json_option
 def restore_backup(
-    file: str, data_dir: Path, node_id: str, form: str | None, cluster: str, as_json: bool
+    file: str,
+    data_dir: Path,
+    node_id: str,
+    form: str | None,
+    cluster: str,
+    yes: bool,
+    as_json: bool,
 ) -> None:
     """Create the data folder of a new cluster from FILE.
 
@@ -54,13 +67,13 @@ def restore_backup(
 
     Nothing is overwritten. This node is the only member of the new cluster; add others with `taskq
     cluster add`. The cluster continues from the time of the backup, so tasks that have run since
-    then will run again.
+    then will run again. Due tasks with at_most_once become dead letters instead.
     """
     require_broker("backup restore")
     raft_enabled = None
     if form:
         raft_enabled = form == "cluster"
-    document = _restore(file, cluster, data_dir, node_id, raft_enabled)
+    document = _restore(file, cluster, data_dir, node_id, raft_enabled, yes=yes)
     print_answer(document, _summary(document), as_json)
     if as_json:
         return
@@ -100,8 +113,9 @@ def steps_to_grow(node_id: str) -> str:
     help="The node's configuration file (YAML).",
 )
 @cluster_option
+@yes_option
 @json_option
-def bootstrap_backup(file: str, path: Path | None, cluster: str, as_json: bool) -> None:
+def bootstrap_backup(file: str, path: Path | None, cluster: str, yes: bool, as_json: bool) -> None:
     """Restore FILE if this node is about to found a new cluster; otherwise do nothing.
 
     Run it before every start of every node, with the node's configuration and environment. It
@@ -127,7 +141,7 @@ def bootstrap_backup(file: str, path: Path | None, cluster: str, as_json: bool) 
     if group and (config.raft.advertise or config.raft.peers):
         address = group.members[node_id]
     restored = _restore(
-        file, cluster, data_dir, node_id, raft_enabled=group is not None, address=address
+        file, cluster, data_dir, node_id, raft_enabled=group is not None, address=address, yes=yes
     )
     print_answer({"restored": restored, "reason": None}, _summary(restored), as_json)
 
@@ -169,6 +183,8 @@ def _restore(
     node_id: str,
     raft_enabled: bool | None,
     address: str = "",
+    *,
+    yes: bool,
 ) -> dict[str, Any]:
     """Restores a backup into `data_dir`, and returns the document for `--json`.
 
@@ -179,10 +195,13 @@ def _restore(
     with opened(file, cluster) as (_, reader, size):
         if raft_enabled is None:
             raft_enabled = reader.head.member_count > 1
-        with (
-            _discarded_on_failure(data_dir.absolute()) as folder,
-            size_progress(size) as show_progress,
-        ):
+        with _discarded_on_failure(data_dir.absolute()) as folder, ExitStack() as progress_bar:
+            show_progress = progress_bar.enter_context(size_progress(size))
+
+            def confirm(explanation: str) -> bool:
+                progress_bar.close()  # It would draw over the question.
+                return confirm_raise(explanation, yes=yes)
+
             restored = restore(
                 reader,
                 folder,
@@ -190,6 +209,7 @@ def _restore(
                 member=raft_enabled,
                 address=address,
                 on_progress=show_progress,
+                confirm_raise=confirm,
             )
     return {
         "data_dir": str(data_dir),
@@ -200,14 +220,16 @@ def _restore(
         "index": restored.head.index,
         "tasks": restored.contents.tasks,
         "states": restored.contents.states,
+        **dead_letter_fields(restored.due_tasks),
     }
 
 
 def _summary(document: dict[str, Any]) -> str:
-    return (
+    text = (
         f"{document['data_dir']} holds {counted(document['tasks'], 'task')}, as of entry "
         f"{count_text(document['index'])}. The id of the new cluster is {document['cluster_id']}."
     )
+    return f"{text} {dead_letter_text(document)}".rstrip()
 
 
 @contextmanager

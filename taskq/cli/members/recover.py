@@ -6,6 +6,7 @@ cluster. Both commands work on the data folders of stopped nodes.
 """
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -97,13 +98,15 @@ def recover_command(
     """Let one stopped node continue alone, after losing a majority permanently.
 
     The node becomes the only member of a new cluster, and keeps everything in its own log.
-    Acknowledged data that only the lost nodes had is gone. The old members cannot join with their
-    old data. Start them with empty folders, and add them with `taskq cluster add`.
+    Acknowledged data that only the lost nodes had is gone, so due tasks with at_most_once become
+    dead letters. The old members cannot join with their old data. Start them with empty folders,
+    and add them with `taskq cluster add`.
     """
     require_broker("cluster recover")
     from cluster.replication.offline.recovering import obstacles, recover
     from cluster.replication.offline.repairing import Report, repair
     from cluster.storage.errors import StorageError
+    from taskq.cli.backup.at_most_once import confirm_raise, dead_letter_fields, dead_letter_text
     from taskq.cli.backup.restore import steps_to_grow
 
     node = _examine(folder)
@@ -131,14 +134,17 @@ def recover_command(
             if problems:
                 raise Failure(f"Nothing was changed: {'; '.join(problems)}")
             _require_consent(node, accept_loss, node_id, yes)
-        recovery = recover(folder.absolute())
+        recovery = recover(folder.absolute(), partial(confirm_raise, yes=yes))
     except StorageError as error:
         raise Failure(str(error)) from error
+    dead_letters = dead_letter_fields(recovery.due_tasks)
     if as_json:
-        document = {"findings": lines, "before": _document(recovery.before)}
+        document = {"findings": lines, "before": _document(recovery.before), **dead_letters}
         print_json(document | {"cluster_id": recovery.cluster_id, "kept": str(recovery.kept)})
         return
     print_text(f"{node.node_id} is the only member of the new cluster {recovery.cluster_id}.")
+    if recovery.due_tasks.ids:
+        print_text(dead_letter_text(dead_letters))
     print_text(steps_to_grow(node.node_id))
 
 

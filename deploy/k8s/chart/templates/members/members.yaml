@@ -13,4 +13,7 @@ data:
   {{- with .Values.restore.from }}
   restore: {{ quote . }}
   restoreCluster: {{ quote $.Values.restore.cluster }}
+  {{- if $.Values.restore.raiseLevel }}
+  restoreRaiseLevel: "true"
+  {{- end }}
   {{- end }}

@@ -19,7 +19,7 @@ starts empty. `bootstrap` tells whether all nodes are empty: only then does it o
         echo 'Or set restore.from to another backup, or unset it to start without tasks.' >&2
         exit 1
       fi
-      exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml ${RESTORE_CLUSTER:+--cluster "$RESTORE_CLUSTER"}
+      exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml ${RESTORE_CLUSTER:+--cluster "$RESTORE_CLUSTER"} ${RESTORE_RAISE_LEVEL:+--yes}
   {{- include "taskq.s3Env" (list . (include "taskq.restoreEnv" .) .Values.extraEnvFrom) | nindent 2 }}
   terminationMessagePolicy: FallbackToLogsOnError
   securityContext: {{- toYaml .Values.securityContext | nindent 4 }}
@@ -39,6 +39,9 @@ starts empty. `bootstrap` tells whether all nodes are empty: only then does it o
 - name: RESTORE_CLUSTER
   valueFrom:
     configMapKeyRef: {name: {{ $name }}-members, key: restoreCluster, optional: true}
+- name: RESTORE_RAISE_LEVEL
+  valueFrom:
+    configMapKeyRef: {name: {{ $name }}-members, key: restoreRaiseLevel, optional: true}
 - name: RESTORED
   valueFrom:
     configMapKeyRef: {name: {{ $name }}-restored, key: from, optional: true}
