@@ -19,6 +19,8 @@ from chaos.orders import ledger
 from chaos.workflows.programs import INTERRUPTED_PREFIX, TIMED_OUT_PREFIX
 from taskq import AsyncClient, TaskSpec, TaskState
 from taskq.client.identifier import new_task_id
+from taskq.commands import GetCluster
+from taskq.levels import DEAD_AFTER_TOTAL_TIMEOUT, LEVEL_MAX
 
 # The ledger is shared with the ordinary orders, whose numbers stay below this one.
 FIRST_NUMBER = 1_000_000
@@ -42,8 +44,10 @@ class Ending(NamedTuple):
     number: int
     state: TaskState
     reason: str
-    # An upper bound of the cluster time from its submit until its total timeout cancelled it.
+    # An upper bound of the cluster time from its submit until its total timeout stopped it.
     lifetime_ms: int = 0
+    # The cluster's feature level before the task was submitted.
+    level: int = LEVEL_MAX
 
 
 class OptionLoad:
@@ -101,6 +105,7 @@ async def _run_to_end(client: AsyncClient, number: int, spec: TaskSpec[Any]) -> 
     """
     spec.task_id = new_task_id()
     task_id = UUID(bytes=spec.task_id)
+    level = (await until_answered(partial(client.call, GetCluster()))).level
     submitted_ms = await _cluster_time_ms(client)
     await until_answered(partial(client.submit_spec, spec))
     lifetime_ms = None
@@ -109,7 +114,7 @@ async def _run_to_end(client: AsyncClient, number: int, spec: TaskSpec[Any]) -> 
         if lifetime_ms is None and status.reason.startswith(TIMED_OUT_PREFIX):
             lifetime_ms = await _cluster_time_ms(client) - submitted_ms
         if status.finished:
-            return Ending(number, status.state, status.reason, lifetime_ms or 0)
+            return Ending(number, status.state, status.reason, lifetime_ms or 0, level)
         await asyncio.sleep(POLL_SECS)
 
 
@@ -139,7 +144,10 @@ def wrong_timeout(
     its effect after the undo, so only the order of the undos is checked.
     """
     subject = f"order {order.number} (total_timeout of {timeout_ms} ms)"
-    if order.state is not TaskState.CANCELLED or not order.reason.startswith(TIMED_OUT_PREFIX):
+    states = {TaskState.DEAD}
+    if order.level < DEAD_AFTER_TOTAL_TIMEOUT:  # The level may have been raised in the meantime.
+        states.add(TaskState.CANCELLED)
+    if order.state not in states or not order.reason.startswith(TIMED_OUT_PREFIX):
         yield f"{subject} is {order.state.name}: {order.reason}"
     elif order.lifetime_ms < timeout_ms:
         yield f"{subject} was cancelled within {order.lifetime_ms} ms"

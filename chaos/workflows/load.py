@@ -264,14 +264,17 @@ class Load:
             return []
         if view.reason == "cancelled by force":
             return [] if _is_below(run.label, self._forced) else ["end: nobody has used force"]
-        if view.state == TaskState.CANCELLED and all(step.kind == "signal" for step in steps):
+        # A total timeout makes a dead letter of a workflow that has ended as if it were cancelled.
+        has_timed_out = view.state == TaskState.DEAD and view.reason.startswith(TIMED_OUT_PREFIX)
+        end = TaskState.CANCELLED if has_timed_out else view.state
+        if end == TaskState.CANCELLED and all(step.kind == "signal" for step in steps):
             return []  # before its first step
         try:
             states, events = interpret(run, steps)
         except Contradiction as contradiction:
             return [f"interpreter: {contradiction}"]
         self._account.note(f"workflows {TaskState(view.state).name.lower()}")
-        if view.state not in states or (view.result and json.loads(view.result) != run.summary):
+        if end not in states or (view.result and json.loads(view.result) != run.summary):
             return [f"interpreter: it must be {min(states).name}, and is {view}"]
         if dict(map(tuple, events)) != dict(map(tuple, run.trace)):
             return [f"interpreter: the run had {run.trace} instead of {events}"]

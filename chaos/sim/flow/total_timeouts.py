@@ -1,8 +1,9 @@
-"""Checks that a total timeout cancels its task neither too early nor too late."""
+"""Checks that a total timeout makes its task a dead letter, neither too early nor too late."""
 
 from chaos.sim.flow.task import Known
 from chaos.sim.world import World
 from taskq.commands import QueryStatus
+from taskq.levels import DEAD_AFTER_TOTAL_TIMEOUT
 from taskq.machine.machine import Machine
 from taskq.results import TaskState, TaskView
 
@@ -19,9 +20,10 @@ class TotalTimeouts:
         self._deadlines: dict[bytes, int] = {}
         self._redriven: set[bytes] = set()
 
-    def clear(self, task: Known) -> None:
-        """Removes the total timeout of a task that is redriven."""
-        task.terms = {name: text for name, text in task.terms.items() if name != _TERM}
+    def restart(self, task: Known) -> None:
+        """Starts the time of a redriven task again. At level 6, a redrive removes the option."""
+        if self._machine.level < DEAD_AFTER_TOTAL_TIMEOUT:
+            task.terms = {name: text for name, text in task.terms.items() if name != _TERM}
         self._deadlines.pop(task.id, None)
         self._redriven.add(task.id)
 
@@ -39,6 +41,9 @@ class TotalTimeouts:
                 task.is_cancelled = True
                 if not is_overdue:
                     self._world.violate(f"total timeout: {task} was cancelled early")
+                is_kept = self._machine.level >= DEAD_AFTER_TOTAL_TIMEOUT
+                if is_kept and view.state == TaskState.CANCELLED:
+                    self._world.violate(f"total timeout: {task} is no dead letter")
             elif is_overdue and not self._is_dealt_with(view, now):
                 self._world.violate(f"total timeout: {task} continues")
             if view.state >= TaskState.COMPLETED:

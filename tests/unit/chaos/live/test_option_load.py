@@ -10,7 +10,7 @@ from taskq.text.error_text import interrupted_text
 INTERRUPTED = Ending(7, TaskState.DEAD, interrupted_text("its lease expired"))
 COMPLETED = Ending(7, TaskState.COMPLETED, "")
 TIMEOUT_MS = 300
-TIMED_OUT = Ending(7, TaskState.CANCELLED, "total_timeout of 300 ms ran out", TIMEOUT_MS)
+TIMED_OUT = Ending(7, TaskState.DEAD, "total_timeout of 300 ms ran out", TIMEOUT_MS)
 ORDER = "order 7 (total_timeout of 300 ms)"
 
 
@@ -81,7 +81,8 @@ def test_work_that_is_repeated_or_not_undone_is_reported(actions: list[str]) -> 
     ("order", "problem"),
     [
         (TIMED_OUT._replace(lifetime_ms=299), "was cancelled within 299 ms"),
-        (TIMED_OUT._replace(reason="cancelled"), "is CANCELLED: cancelled"),
+        (TIMED_OUT._replace(state=TaskState.CANCELLED), f"is CANCELLED: {TIMED_OUT.reason}"),
+        (Ending(7, TaskState.CANCELLED, "cancelled", level=6), "is CANCELLED: cancelled"),
         (Ending(7, TaskState.DEAD, "ValueError"), "is DEAD: ValueError"),
     ],
 )
