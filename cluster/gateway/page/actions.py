@@ -60,7 +60,7 @@ _REASONS: dict[str, str] = {
     SkipReason.KEY_HELD: "another task holds the same unique key",
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
     SkipReason.LEFT_TO_PARENT: "runs again with its parent",
-    SkipReason.UNDONE: "the workflow has run its undos; open the task to run it again",
+    SkipReason.UNDONE: "the workflow has run undos or timed out; open the task to run it again",
 }
 
 # The JSON parameters of a request.

@@ -9,7 +9,7 @@ from taskq.client.display.shown_arguments import shown_arguments
 from taskq.messages.search import TaskRow
 from taskq.messages.terms import read_tags
 from taskq.results import Attempt, Cause, TaskDetails, TaskView
-from taskq.text.error_text import stack_summary
+from taskq.text.error_text import decisive_error, stack_summary
 from taskq.text.waiting_text import waiting_text, waiting_words
 
 LINE_LENGTH_MAX = 500
@@ -30,7 +30,9 @@ def brief(view: TaskView) -> dict[str, object]:
     """Returns the table row for a task from a listing."""
     error = error_line(view.attempts[-1]) if view.attempts else ""
     fields = converted(view, PAGE)
-    return {name: fields[name] for name in _FIELDS} | error_fields(error or view.reason)
+    return {name: fields[name] for name in _FIELDS} | error_fields(
+        decisive_error(view.reason, error)
+    )
 
 
 def error_fields(line: str, name: str = "error") -> dict[str, object]:

@@ -205,6 +205,8 @@ def redrive_command(
 
     A workflow repeats only the steps that failed, unless you pass --from or --from-start. A
     filter skips the children of workflows that have run their undos.
+
+    A task gets the timeout of its published function, if that is longer than its own.
     """
     id_count = len(selection_options["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
@@ -225,9 +227,14 @@ def delete_command(client: Client, yes: bool, as_json: bool, **selection_options
 
 @_action("run-now")
 def run_now_command(client: Client, yes: bool, as_json: bool, **selection_options: Any) -> None:
-    """Make scheduled and retrying tasks ready at once."""
+    """Make scheduled and retrying tasks ready at once.
+
+    A ready task that you name by its id gets the highest priority, and so moves ahead of a backlog.
+    That needs feature level 7, and is refused in a lane with a concurrency of 1.
+    """
     tasks = _selection(client, **selection_options)
-    _report_and_exit(verbs.act(client, verbs.RUN_NOW, tasks, yes=yes), as_json)
+    verb = verbs.RUN_NOW if tasks.task_ids is None else verbs.RUN_NOW_BY_ID
+    _report_and_exit(verbs.act(client, verb, tasks, yes=yes), as_json)
 
 
 def _check_selection(

@@ -46,7 +46,7 @@ def print_all(advice_by_id: Mapping[UUID, Advice]) -> None:
     for task_id, advice in islice(advice_by_id.items(), _SHOWN_COUNT):
         if advice.warning:
             note(f"Task {task_id}: {advice.warning}")
-        elif len(advice.choices) == 1:
+        elif len(advice.choices) == 1 and not advice.follows_timeout:
             # There is nothing to choose, and another message has the command.
             (choice,) = advice.choices
             note(f"Task {task_id}: a redrive from {choice.step!r} {choice.consequences}")

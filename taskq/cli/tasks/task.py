@@ -59,6 +59,7 @@ from taskq.text.duration import duration_text
 from taskq.text.step_text import failed_step
 from taskq.text.visible import visible_line
 from taskq.text.waiting_text import waiting_text
+from taskq.workflows.shown.redrives import has_timed_out
 from taskq.workflows.shown.values import shown_value
 
 if TYPE_CHECKING:
@@ -314,6 +315,8 @@ def _workflow_fields(status: TaskStatus) -> Iterator[tuple[str, str]]:
         yield "to continue", f"taskq dead redrive {status.id}"
     elif is_dead and status.redrive_from:
         yield "to run again", redrive_command(status.id, status.redrive_from)
+    elif has_timed_out(status):
+        yield "to run again", f"{redrive_command(status.id, '')}, or --from STEP"
 
 
 def _attempts_table(status: TaskStatus) -> RenderableType:

@@ -22,6 +22,7 @@ from taskq.client.views import TaskStatus
 from taskq.contrib.django.framework import Task, TaskError, TaskResult, TaskResultStatus
 from taskq.limits import KIB, MIB
 from taskq.results import TaskState
+from taskq.text.error_text import decisive_error
 from taskq.typed.codec import JSON
 from taskq.typed.lazy_text import all_evaluated
 
@@ -166,7 +167,8 @@ def worker_ids(recent_ids: list[str], attempt: int) -> list[str]:
 def _errors(status: TaskStatus) -> list[TaskError]:
     """Returns the attempts' errors, plus the reason if the task failed without an exception."""
     errors = [error_of(attempt.error) for attempt in status.attempts if attempt.error]
-    failed_with_exception = status.state is TaskState.DEAD and status.error
+    is_last_error_decisive = decisive_error(status.reason, status.error) == status.error
+    failed_with_exception = status.state is TaskState.DEAD and is_last_error_decisive
     if status.state in _FALLBACK_EXCEPTIONS and not failed_with_exception:
         path = _FALLBACK_EXCEPTIONS[status.state]
         text = f"{path}: {status.reason or status.state.name.lower()}"

@@ -57,7 +57,7 @@ def test_retries_end_and_the_handle_reports_the_last_error(charge, effects, pass
     handle = charge.submit()
     pass_time(300)
     assert effects == ["charge"] * 2
-    with pytest.raises(taskq.TaskCancelled, match=f"{REASON}; {LAST_ERROR}"):
+    with pytest.raises(taskq.TaskFailed, match=f"{REASON}; {LAST_ERROR}"):
         handle.result(0)
 
 
@@ -72,7 +72,7 @@ def test_a_parent_can_catch_the_timeout_of_its_child(app, charge, pass_time):
     def order():
         try:
             return charge.submit().result()
-        except taskq.TaskCancelled as error:
+        except taskq.TaskFailed as error:
             return error.message
 
     handle = order.submit()
@@ -92,7 +92,7 @@ def test_a_parent_that_does_not_catch_it_rolls_back(app, charge, refund, effects
     assert REASON in error_of(handle)
 
 
-def test_a_redrive_of_the_parent_submits_the_child_again(app, charge, effects, pass_time):
+def test_a_redrive_of_the_parent_redrives_the_child(app, charge, effects, pass_time):
     @app.workflow
     def order():
         charge.submit().result()
@@ -102,6 +102,7 @@ def test_a_redrive_of_the_parent_submits_the_child_again(app, charge, effects, p
     app.client.redrive([handle.id])
     pass_time(0)
     assert effects == ["charge"] * 3
+    assert len(list(app.client.tasks())) == 2
 
 
 def test_a_child_workflow_runs_its_undos_before_its_parent_continues(
@@ -117,7 +118,7 @@ def test_a_child_workflow_runs_its_undos_before_its_parent_continues(
     def order():
         try:
             payment.options(total_timeout=timedelta(minutes=1)).submit().result()
-        except taskq.TaskCancelled as error:
+        except taskq.TaskFailed as error:
             taskq.step("report", effects.append, error.message)
 
     order.submit()
@@ -137,7 +138,7 @@ def test_the_reason_of_a_workflow_has_the_error_of_its_retrying_step(app, pass_t
 
     handle = order.submit()
     pass_time(60)
-    assert state_of(handle) == "CANCELLED"
+    assert state_of(handle) == "DEAD"
     assert handle.status().reason.startswith(f"{REASON}; attempt 2 ended with")
     assert "ConnectionError: 503" in handle.status().reason
 
@@ -165,7 +166,7 @@ def test_the_time_also_ends_a_workflow_that_is_cleaning_up_for_a_restart(app, re
 
     handle = poll.submit()
     pass_time(300)
-    assert state_of(handle) == "CANCELLED"
+    assert state_of(handle) == "DEAD"
     assert handle.status().reason == REASON
 
 
@@ -187,12 +188,12 @@ def test_an_undo_outlasts_its_own_limit_and_that_of_its_workflow(app, effects, p
     assert "sold out" in error_of(handle)
 
 
-def test_a_redriven_workflow_has_no_limit(app, effects, pass_time):
+def test_a_redriven_workflow_has_its_whole_time_again(app, effects, pass_time):
     @app.workflow(max_retries=0, total_timeout=60)
     def order():
         if "fixed" not in effects:
             raise KeyError("bug")
-        taskq.sleep("approval", 100)
+        taskq.sleep("approval", 50)
         return "done"
 
     handle = order.submit()
@@ -202,6 +203,132 @@ def test_a_redriven_workflow_has_no_limit(app, effects, pass_time):
     app.client.redrive([handle.id])
     pass_time(100)
     assert handle.result(0) == "done"
+
+
+@pytest.fixture
+def payment(app, effects):
+    """A workflow without undos, which waits for too long until `effects` has "approved"."""
+
+    @app.workflow(total_timeout=60)
+    def payment():
+        taskq.step("reserve", effects.append, "reserve")
+        taskq.sleep("approval", 1 if "approved" in effects else DAY)
+        return "paid"
+
+    return payment
+
+
+@pytest.fixture
+def command(broker):
+    """Returns a function that runs the command line, and returns its exit code and output."""
+
+    def command(*words):
+        runner = CliRunner(env={"TASKQ_URL": broker.url, "COLUMNS": "400"})
+        result = runner.invoke(cli, list(map(str, words)))
+        return result.exit_code, " ".join(result.output.split())
+
+    return command
+
+
+@pytest.mark.parametrize("words", ["redrive --all --yes", "dead redrive --all", "redrive {}"])
+def test_a_plain_redrive_of_a_workflow_fails_and_names_the_choices(
+    payment, pass_time, command, words
+):
+    handle = payment.submit()
+    pass_time(60)
+    code, output = command(*words.format(handle.id).split())
+    assert code == 1
+    assert f"`taskq dead redrive {handle.id} --from-start`" in output
+    assert f"`taskq dead redrive {handle.id} --from approval`" in output
+    assert "undos" not in output
+    assert state_of(handle) == "DEAD"
+
+
+@pytest.mark.parametrize(("option", "count"), [("--from-start", 2), ("--from=approval", 1)])
+def test_a_redrive_from_a_step_completes_a_workflow(
+    payment, effects, pass_time, command, option, count
+):
+    handle = payment.submit()
+    pass_time(60)
+    assert "--from-start" in command("status", handle.id)[1]
+    effects.append("approved")
+    assert command("dead", "redrive", handle.id, option)[0] == 0
+    pass_time(10)
+    assert handle.result(0) == "paid"
+    assert effects.count("reserve") == count
+
+
+@pytest.mark.parametrize("has_child_ended", [False, True])
+def test_a_parent_continues_once_its_child_was_redriven_from_a_step(
+    app, payment, effects, pass_time, command, has_child_ended
+):
+    @app.workflow
+    def order():
+        return payment.submit().result()
+
+    handle = order.submit()
+    pass_time(60)
+    _, output = command("redrive", handle.id)
+    pass_time(0)
+    assert "undos" not in output + error_of(handle)
+    assert "--from-start" in output
+    assert "--from-start" in error_of(handle)
+
+    (child,) = app.client.tasks(name=payment.name)
+    effects.append("approved")
+    app.client.steps.redrive(child.id, from_step="approval")
+    pass_time(10 if has_child_ended else 0)
+    app.client.redrive([handle.id])
+    pass_time(10)
+    assert handle.result(0) == "paid"
+    assert effects.count("reserve") == 1
+
+
+def test_a_workflow_that_has_run_its_undos_is_redriven_from_a_step(app, refund, effects, pass_time):
+    @app.workflow(total_timeout=60)
+    def order():
+        taskq.undo(refund.spec())
+        taskq.step("charge", effects.append, "charge")
+        taskq.sleep("approval", 1 if "refund" in effects else DAY)
+
+    handle = order.submit()
+    pass_time(60)
+    assert error_of(handle) == REASON
+    app.client.steps.redrive(handle.id, from_step=handle.status().redrive_from)
+    pass_time(10)
+    assert state_of(handle) == "COMPLETED"
+    assert effects == ["charge", "refund", "charge"]
+
+
+def test_a_workflow_whose_undo_has_failed_ends_as_a_dead_letter_after_all(app, effects, pass_time):
+    @app.task(max_retries=0)
+    def refund():
+        effects.remove("bank is up")
+
+    @app.workflow(total_timeout=60)
+    def order():
+        taskq.undo(refund.spec())
+        taskq.sleep("approval", DAY)
+
+    handle = order.submit()
+    pass_time(60)
+    assert handle.status().undos
+    effects.append("bank is up")
+    app.client.redrive([handle.id])
+    pass_time(0)
+    assert not handle.status().undos
+    assert error_of(handle).startswith(REASON)
+
+
+def test_a_graph_that_has_timed_out_is_redriven_from_the_start(app, payment, effects, pass_time):
+    graph = taskq.chain(payment.options(total_timeout=None).spec())
+    handle = graph.options(total_timeout=60).submit()
+    pass_time(60)
+    assert error_of(handle) == REASON
+    effects.append("approved")
+    app.client.steps.redrive(handle.id)
+    pass_time(10)
+    assert handle.result(0) == "paid"
 
 
 def test_the_time_of_a_part_of_a_graph_starts_after_its_dependencies(

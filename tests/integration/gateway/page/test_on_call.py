@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import taskq
+from taskq.limits import PRIORITY_MAX
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
 from tests.integration.gateway.page.looking import confirm, looking, settle
@@ -225,3 +226,14 @@ def test_a_viewer_has_no_buttons_and_text_keeps_its_direction(
             assert "\u202e" not in page.get_by_role("main").text_content() + page.title()
             assert HEBREW not in page.evaluate(NOT_ISOLATED), address
         assert page.title() == f"\u2068{HEBREW}\\u2069\\u202egnp.exe\u2069 · taskq"
+
+
+def test_a_selected_ready_task_is_moved_ahead(browser: Browser, office: Office) -> None:
+    task = {"queue": "exports", "name": "export"}
+    _, urgent = submit(office.client, [{**task, **call(word)} for word in ("routine", "urgent")])
+    with logged_in(browser, f"{office.url}#/tasks?queue=exports") as page:
+        page.get_by_role("row", name="'urgent'").get_by_role("checkbox").check()
+        page.get_by_role("button", name="Move ahead the selected tasks").click()
+        confirm(page, "Move ahead")
+        page.get_by_text("One task is moved ahead.").wait_for()
+    assert urgent.status().priority == PRIORITY_MAX

@@ -25,7 +25,8 @@ import {
 } from "./words.js";
 
 // Each action has the label of its button, the states to which it applies, and the words that
-// describe its effect before and afterwards.
+// describe its effect before and afterwards. `request` is the cluster's name for the action, if that
+// differs. An action with `needsSelection` cannot be applied to a filter.
 export const ACTIONS = {
   redrive: {
     label: "Retry",
@@ -38,6 +39,14 @@ export const ACTIONS = {
     states: ["scheduled", "retrying"],
     effect: "will become ready at once",
     result: "ready to run",
+  },
+  move_ahead: {
+    label: "Move ahead",
+    states: ["ready"],
+    effect: "will get the highest priority",
+    result: "moved ahead",
+    request: "run_now",
+    needsSelection: true,
   },
   cancel: {
     label: "Cancel",
@@ -342,7 +351,8 @@ class Outcome {
 function actOnBatch(action, tasks, extraFields = {}) {
   const { state, as_of } = tasks[0];
   const taskIds = tasks.map((task) => task.id);
-  return sendAction("tasks", { ...extraFields, action, task_ids: taskIds, state, as_of });
+  const { request = action } = ACTIONS[action];
+  return sendAction("tasks", { ...extraFields, action: request, task_ids: taskIds, state, as_of });
 }
 
 function groupByStateAndReadTime(tasks) {
@@ -369,7 +379,8 @@ function questionForTasks(page, action, tasks, applicableTasks) {
     unchangedTasksText(tasks.filter((task) => !applicableTasks.includes(task))),
   ];
   const target = pluralize(count, "this task", "these tasks");
-  const title = action === "run_now" ? `Run ${target} now?` : `${label} ${target}?`;
+  const titles = { run_now: `Run ${target} now?`, move_ahead: `Move ${target} ahead?` };
+  const title = titles[action] ?? `${label} ${target}?`;
   const yes = action === "cancel" ? `Cancel ${pluralize(count, "task")}` : label;
   return { title, text, yes, danger };
 }

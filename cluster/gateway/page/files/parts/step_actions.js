@@ -85,12 +85,13 @@ export function redriveChoices(page, task, { warning, choices }) {
 }
 
 function redriveChoice(page, task, { task_id: taskId, step, keeps_keys: keepsKeys, consequences }) {
-  const label = `From ${shortText(step, 40)}, with ${keepsKeys ? "the old" : "new"} keys`;
+  const name = step || "the start";
+  const label = `From ${shortText(name, 40)}, with ${keepsKeys ? "the old" : "new"} keys`;
   const effect = `It ${own(consequences)}`;
   const text = keepsKeys
     ? `${DROPS_STEPS} ${effect}`
     : `${DROPS_STEPS} ${effect} ${NEW_KEYS_WARNING}`;
-  const onclick = () => confirmRedrive(page, { taskId, name: step, step, keepsKeys }, { text });
+  const onclick = () => confirmRedrive(page, { taskId, name, step, keepsKeys }, { text });
   return h(
     "li",
     { key: `${taskId} ${keepsKeys} ${step}` },

@@ -52,10 +52,13 @@ function openTaskButtons(page, task) {
   const { workflow } = page.data;
   const isDueLater = ["scheduled", "retrying"].includes(task.state) && !task.suspended;
   const canRunNow = isDueLater && page.may("act");
+  const canMoveAhead = task.state === "ready" && page.may("act");
   const takesSignals = workflow && task.name !== "taskq.graph";
   const confirmRunNow = () => confirmForTasks(page, "run_now", [task]);
+  const confirmMoveAhead = () => confirmForTasks(page, "move_ahead", [task]);
   return [
     canRunNow && labelledButton("Run now", "main", confirmRunNow),
+    canMoveAhead && labelledButton("Move ahead", null, confirmMoveAhead),
     takesSignals && page.may("produce") && signalButton(page, task, workflow.signals),
     page.may("produce") && cancelButton(page, task, workflow),
   ];

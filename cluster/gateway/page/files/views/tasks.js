@@ -186,12 +186,14 @@ function reloadControl(page) {
 function actionToolbar(page) {
   if (!page.may("act")) return null;
   const filter = currentFilter(page);
-  const actions = Object.keys(ACTIONS).filter(
-    (action) => applicableStates(action, filter).length > 0,
-  );
-  if (actions.length === 0) return null;
   const { search, selectedIds } = page.local;
   const selectedTasks = search.tasks.filter((task) => selectedIds.has(task.id));
+  const actions = Object.keys(ACTIONS).filter((action) => {
+    const { needsSelection, states } = ACTIONS[action];
+    if (needsSelection) return selectedTasks.some((task) => states.includes(task.state));
+    return applicableStates(action, filter).length > 0;
+  });
+  if (actions.length === 0) return null;
   const className = `toolbar ${selectedTasks.length > 0 ? "selected" : ""}`;
   return h(
     "div",
