@@ -150,7 +150,8 @@ class TaskOptions:
         "Whether the cluster keeps the arguments after the task has ended.",
         default=False, wire="keep_args", convert=as_flag)
     total_timeout: Duration | None = option(
-        "The task is cancelled this long after it was first due. All runs and waits count.",
+        "The task becomes a dead letter this long after it was first due. All runs and waits"
+        " count.",
         default=None, wire="total_timeout_ms", convert=_time_limit)
 
 

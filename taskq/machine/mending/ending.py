@@ -4,7 +4,6 @@ from typing import Final
 
 from taskq.commands import TaskResult
 from taskq.limits import LEASE_MS_DEFAULT
-from taskq.machine.live.moves import make_ready
 from taskq.machine.live.state import State
 from taskq.machine.mending.payloads import LOST_PAYLOAD, stand_in
 from taskq.machine.mending.records import Losses
@@ -76,9 +75,6 @@ def _make_dead(state: State, task: Task, reason: str) -> None:
         end_lease(state, task, state.leases.by_task[task.id], WAS_TAKEN)
         record_attempt(state, task, "failed", reason)
     else:
-        if task.state != READY:  # the rules let only a ready or running task die
-            leave_waiting(state, task)
-            make_ready(state, task)
         leave_waiting(state, task)
     finish(state, task, DEAD, reason)
     state.tasks.save(task)

@@ -129,7 +129,7 @@ def test_a_task_keeps_its_slot_until_it_ends(ask: Door) -> None:
     assert details["causes"][0]["tasks_ahead"] == [first]
 
 
-def test_a_total_timeout_cancels_a_task(ask: Door) -> None:
+def test_a_total_timeout_ends_a_task(ask: Door) -> None:
     task_id = ask("POST queues/overdue/tasks", 201, total_timeout=0.05)["task_id"]
     until(lambda: ask(f"GET tasks/{task_id}")["state"] == "cancelled")
     assert ask(f"GET tasks/{task_id}")["reason"] == "total_timeout of 50 ms ran out"

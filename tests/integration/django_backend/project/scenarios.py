@@ -119,7 +119,7 @@ def test_run_after_and_cancel(zones):
 
 def test_a_task_that_exceeds_its_total_timeout_fails():
     result = finished(tasks.hurry.enqueue())
-    assert result.errors[0].exception_class is taskq.TaskCancelled
+    assert result.errors[0].exception_class is taskq.TaskFailed
     assert "total_timeout of 50 ms ran out" in result.errors[0].traceback
 
 

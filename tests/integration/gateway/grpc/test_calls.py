@@ -245,7 +245,7 @@ def test_a_task_names_the_one_ahead_in_its_lane(pb: ModuleType, stub: Any) -> No
     assert (cause.code, cause.tasks_ahead) == ("lane_order", [first.reply.task_id])
 
 
-def test_a_total_timeout_cancels_a_task(pb: ModuleType, stub: Any) -> None:
+def test_a_total_timeout_ends_a_task(pb: ModuleType, stub: Any) -> None:
     task = pb.NewTask(queue="overdue", terms={"total_timeout_ms": "50"})
     (answer,) = stub.Enqueue(pb.EnqueueRequest(tasks=[task])).answers
     request = pb.QueryStatusRequest(task_id=answer.reply.task_id, wait_ms=20_000)
