@@ -23,6 +23,7 @@ from taskq.client.network import dial
 from taskq.client.network.names import Names, Place
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
+from taskq.functions.failure import Stack
 from taskq.functions.function import Ended
 from taskq.results import TaskState, TaskView
 from taskq.worker import worker as worker_module
@@ -97,6 +98,12 @@ class Hands:
 
     def stop(self, token: int, reason: str = "") -> None:
         self._end(token, CANCELLED)
+
+    def stacks(self, token: int) -> list[Stack]:
+        return []
+
+    def kill_programs(self, token: int) -> None:
+        """No run starts a program here."""
 
     def kill(self) -> None:
         for token in list(self._running):

@@ -17,6 +17,7 @@ import concurrent.futures
 import copy
 import logging
 import math
+import threading
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -96,6 +97,7 @@ class RunState:
         "key_header",
         "log_level",
         "output",
+        "step_threads",
         "steps",
         "task_id",
         "uses_attempt",
@@ -112,6 +114,8 @@ class RunState:
         self.log_level = 0
         # A workflow's running steps, by name. It is None for other tasks.
         self.steps: Mapping[str, StepInRun] | None = None
+        # The threads in which an async workflow is running steps. None before the first.
+        self.step_threads: set[threading.Thread] | None = None
         # Stops a synchronous function by raising an exception in it. None if that is impossible.
         self.interruption: Interruption | None = None
         # The key that encrypts everything the run stores. None if the task is not encrypted.

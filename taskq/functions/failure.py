@@ -16,10 +16,15 @@ come next, followed by the traceback. In this example, the message has two lines
     shop.OutOfStock: no tea left until Monday (shop.py, line 12, in order)
 
 The last line is a summary. If the task fails permanently, the cluster keeps it as the reason.
+
+A run that hangs has raised no exception. Its text has the same form, and is made from its stacks.
 """
 
+import os
 import re
 import traceback
+from collections.abc import Sequence
+from itertools import dropwhile
 from pathlib import Path
 from types import TracebackType
 
@@ -36,11 +41,19 @@ from taskq.text.error_text import (
 )
 from taskq.text.step_text import is_origin
 
+# Where a thread or a coroutine is: a file, a line number and a function for each frame, the
+# outermost first.
+type Stack = Sequence[tuple[str, int, str]]
+
 _PACKAGE = Path(__file__).parents[1]
 # Frames in these folders belong to the code that runs tasks. Tracebacks omit them.
 _INTERNAL_FOLDERS = tuple(
     str(_PACKAGE / name) for name in ("app", "functions", "worker", "workflows")
 )
+# A stack's frames before the first one in this folder have started the worker or the thread.
+_EXECUTORS_FOLDER = str(_PACKAGE / "worker" / "executors")
+# Only the stacks of tasks pass through these folders.
+_CALLER_FOLDERS = (str(_PACKAGE / "functions"), str(_PACKAGE / "workflows"))
 # To locate an error, frames of the user's code are preferred to those of libraries. taskq's client
 # counts as a library, even if it is not installed in site-packages.
 _CLIENT = str(_PACKAGE / "client")
@@ -57,6 +70,7 @@ _INSTALLED = re.compile(r".*(?:site|dist)-packages.[^/\\]+")
 # The folders of installed packages that define tasks. They count as the user's code.
 _own_packages: set[str] = set()
 _TRACEBACK = "Traceback (most recent call last):"
+_OTHER_STACK = "Also running (most recent call last):"
 _OMISSION_MARK = b"\n[...]\n"
 # Source lines are truncated to this length, because one line may be a whole minified file.
 _LINE_LENGTH_MAX = 1_000
@@ -71,14 +85,89 @@ def describe(error: BaseException) -> str:
     headline = _headline(error)
     parts = [headline, *_related(error)]
     summary = _summary(headline, error)
-    if frames := _frames(error.__traceback__):
-        frame = _blamed_frame(error.__traceback__)
-        summary = with_location(summary, Path(frame.filename).name, frame.lineno, frame.name)
-        parts.append(f"{_TRACEBACK}\n{frames}\n{summary}")
+    if frames := _shown_frames(error.__traceback__):
+        parts.append(_traceback(frames, summary))
     elif headline != summary or len(parts) > 1:
         # End with the summary. Only a lone headline that equals the summary needs no repetition.
         parts.append(summary)
     return cut_middle("\n\n".join(parts))
+
+
+def describe_stacks(headline: str, stacks: Sequence[Stack]) -> str:
+    """Returns the error text for a run that hangs. `headline` is one line.
+
+    The first stack with the user's code becomes the traceback. Stacks without such code are left
+    out, unless the task's function is itself a library's.
+    """
+    shown = _with_own_code(stacks)
+    if not shown:
+        shown = [frames for stack in stacks if calls_a_task(stack) and (frames := _inner(stack))]
+    if not shown:
+        return headline
+    first, *others = shown
+    return cut_middle("\n\n".join([headline, *_others(others), _traceback(first, headline)]))
+
+
+def with_other_stacks(error: str, stacks: Sequence[Stack]) -> str:
+    """Adds stacks to an error text that has a traceback, directly before that traceback."""
+    before, title, after = error.rpartition(_TRACEBACK)
+    others = _others(_with_own_code(stacks))
+    if not (title and others):
+        return error
+    return cut_middle(before + "\n\n".join([*others, title + after]))
+
+
+def stacks_in(error: str) -> str:
+    """Returns only the traceback of an error text, and the stacks that were added to it."""
+    paragraphs = error.split("\n\n")
+    return "\n\n".join(text for text in paragraphs if text.startswith((_TRACEBACK, _OTHER_STACK)))
+
+
+def with_headline(error: str, headline: str) -> str:
+    """Returns an error text that has the stacks of `error`, and `headline` as its summary."""
+    stacks = stacks_in(error)
+    return cut_middle(f"{headline}\n\n{stacks}\n\n{headline}") if stacks else headline
+
+
+def calls_a_task(stack: Stack) -> bool:
+    """Returns whether a stack is inside the function of a task or a step."""
+    return any(file.startswith(_CALLER_FOLDERS) for file, _, _ in stack)
+
+
+def _inner(stack: Stack) -> list[traceback.FrameSummary]:
+    """Returns the frames of a stack that a traceback would show."""
+    inner = list(dropwhile(lambda frame: not frame[0].startswith(_EXECUTORS_FOLDER), stack))
+    return [
+        traceback.FrameSummary(file, line_number, function, lookup_line=False)
+        for file, line_number, function in inner or stack
+        if not file.startswith(_INTERNAL_FOLDERS)
+    ]
+
+
+def _with_own_code(stacks: Sequence[Stack]) -> list[list[traceback.FrameSummary]]:
+    """Returns the different stacks that have the user's code, each from its first such frame."""
+
+    def is_foreign(frame: traceback.FrameSummary) -> bool:
+        return _is_library(frame.filename) or frame.filename.startswith(f"{_PACKAGE}{os.sep}")
+
+    kept: list[list[traceback.FrameSummary]] = []
+    for stack in stacks:
+        frames = list(dropwhile(is_foreign, _inner(stack)))
+        # A coroutine that is running shows only its first frames, and its thread shows them again.
+        if frames and not any(other[: len(frames)] == frames for other in kept):
+            kept.append(frames)
+    return kept
+
+
+def _others(stacks: list[list[traceback.FrameSummary]]) -> list[str]:
+    return [f"{_OTHER_STACK}\n{_formatted(frames)}" for frames in stacks[:_RELATED_MAX]]
+
+
+def _traceback(frames: list[traceback.FrameSummary], summary: str) -> str:
+    """Formats the last paragraph of an error text."""
+    frame = _blamed_frame(frames)
+    summary = with_location(summary, Path(frame.filename).name, frame.lineno, frame.name)
+    return f"{_TRACEBACK}\n{_formatted(frames)}\n{summary}"
 
 
 def describe_import(error: BaseException) -> str:
@@ -206,17 +295,16 @@ def _members(error: BaseException, depth: int = 1) -> list[str]:
 
 
 def _with_frames(error: BaseException) -> str:
-    frames = _frames(error.__traceback__)
-    return f"{_headline(error)}\n{frames}" if frames else _headline(error)
+    frames = _shown_frames(error.__traceback__)
+    return f"{_headline(error)}\n{_formatted(frames)}" if frames else _headline(error)
 
 
-def _frames(trace: TracebackType | None) -> str:
-    """Formats the frames of a traceback, omitting taskq's internal ones."""
+def _formatted(frames: list[traceback.FrameSummary]) -> str:
     try:
         # Rebuild the frames without column numbers, so that Python prints no lines of carets.
         kept = [
             traceback.FrameSummary(frame.filename, frame.lineno, frame.name, line=frame.line)
-            for frame in _shown_frames(trace)
+            for frame in frames
         ]
         formatted = traceback.StackSummary.from_list(kept).format()
     except Exception as broken:  # noqa: BLE001 - reading the user's source can fail in any way
@@ -226,7 +314,8 @@ def _frames(trace: TracebackType | None) -> str:
 
 
 def _shown_frames(trace: TracebackType | None) -> list[traceback.FrameSummary]:
-    frames = traceback.extract_tb(trace)
+    """Returns the frames of a traceback, omitting taskq's internal ones. It reads no source."""
+    frames = traceback.StackSummary.extract(traceback.walk_tb(trace), lookup_lines=False)
     return [frame for frame in frames if not frame.filename.startswith(_INTERNAL_FOLDERS)]
 
 
@@ -247,8 +336,7 @@ def _is_library(file: str) -> bool:
     return installed or file.startswith((_STANDARD_LIBRARY, _CLIENT, "<"))
 
 
-def _blamed_frame(trace: TracebackType | None) -> traceback.FrameSummary:
+def _blamed_frame(frames: list[traceback.FrameSummary]) -> traceback.FrameSummary:
     """Returns where an error occurred, preferring the last frame in the user's own code."""
-    frames = _shown_frames(trace)
     own_frames = [frame for frame in frames if not _is_library(frame.filename)]
     return own_frames[-1] if own_frames else frames[-1]

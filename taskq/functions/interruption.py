@@ -82,14 +82,14 @@ class MainThreadInterruption(Interruption):
     function after another.
     """
 
-    __slots__ = ("_thread_id", "_warning")
+    __slots__ = ("_warning", "thread_id")
 
     def __init__(self) -> None:
         super().__init__()
         self._warning: Exception | None = None
         # Read the thread's id now, before the user's app is imported. The app may apply gevent's
         # patches, after which `get_ident` returns the id of a greenlet.
-        self._thread_id = threading.get_ident()
+        self.thread_id = threading.get_ident()
 
     def reopen(self) -> None:
         """Resets the state before the next function starts."""
@@ -102,13 +102,13 @@ class MainThreadInterruption(Interruption):
         """Sends the signal, so that `on_signal` raises RunStopped."""
         if self._open:
             self.reason = reason
-            _signal_main_thread(self._thread_id)
+            _signal_main_thread(self.thread_id)
 
     def warn(self, kind: type[Exception], text: str) -> None:
         """Sends the signal, so that `on_signal` raises `kind(text)`."""
         if self._open:
             self._warning = kind(text)
-            _signal_main_thread(self._thread_id)
+            _signal_main_thread(self.thread_id)
 
     def on_signal(self) -> None:
         """Handles the signal by raising the exception that `stop` or `warn` requested, if any."""
@@ -186,6 +186,15 @@ def _raise_in(thread_id: int, kind: type[BaseException] | None) -> None:
 SOFT_TIMEOUT_HEADER = "taskq-soft-timeout-ms"
 
 
+def _ignore_call() -> Callable[[], None]:
+    return lambda: None
+
+
+# Called as a call with a soft timeout begins. It returns a function to run after the call, if the
+# timeout has passed. A pool process replaces it, in order to kill the call's subprocesses.
+limited_call_begins: Callable[[], Callable[[], None]] = _ignore_call
+
+
 class SoftTimeout(Exception):
     """Raised once inside a task's function when its `soft_timeout` has passed.
 
@@ -216,12 +225,16 @@ def call_within[T](limit_ms: int, call: Callable[[], T], interruption: Interrupt
     # `threading.Timer` would not be safe, because SoftTimeout could be raised inside one of the
     # timer's methods while its lock is held.
     events: queue.SimpleQueue[None] = queue.SimpleQueue()
+    after_timeout = limited_call_begins()
+    has_expired = False
 
     def watch() -> None:
+        nonlocal has_expired
         events.get()
         try:
             events.get(timeout=min(limit_ms / 1000, threading.TIMEOUT_MAX))
         except queue.Empty:
+            has_expired = True
             interruption.warn(SoftTimeout, _timeout_message(limit_ms))
 
     watcher = threading.Thread(target=watch, name="taskq-soft-limit", daemon=True)
@@ -232,6 +245,8 @@ def call_within[T](limit_ms: int, call: Callable[[], T], interruption: Interrupt
     finally:
         events.put(None)
         watcher.join()
+        if has_expired:
+            after_timeout()
 
 
 async def await_within[T](limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -242,10 +257,13 @@ async def await_within[T](limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T
     """
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
+    after_timeout = limited_call_begins()
+    has_expired = False
     cancelled_by_timer = False
 
     def expire() -> None:
-        nonlocal cancelled_by_timer
+        nonlocal has_expired, cancelled_by_timer
+        has_expired = True
         cancelled_by_timer = task.cancel()
 
     def replace(error: BaseException) -> BaseException:
@@ -265,6 +283,8 @@ async def await_within[T](limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T
         raise SoftTimeout(*error.args).with_traceback(error.__traceback__) from None
     finally:
         timer.cancel()
+        if has_expired:
+            after_timeout()
 
 
 @types.coroutine

@@ -39,6 +39,7 @@ from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, WorkerLink
 from taskq.commands import TaskResult
 from taskq.errors import NotFound, StaleToken, TaskqError
+from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
 from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
 from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
@@ -78,6 +79,7 @@ from taskq.worker.outcomes import (
 )
 from taskq.worker.output.sender import OutputSender
 from taskq.worker.run_requests import RunRequests
+from taskq.worker.stopped_runs import StoppedRuns
 from taskq.worker.suspects import Suspects
 from taskq.worker.uplink import Uplink
 from taskq.worker.watchdog import Watchdog
@@ -104,6 +106,7 @@ class _Timing(NamedTuple):
     shutdown_secs: float
     inactivity_secs: float
     lease_secs: float | None
+    grace_secs: float
 
 
 class Worker:
@@ -188,6 +191,7 @@ class Worker:
             shutdown_secs=graceful_shutdown_timeout,
             inactivity_secs=max_inactivity,
             lease_secs=lease,
+            grace_secs=cancel_grace,
         )
         self._custom_link = link  # lets tests replace the connection to the cluster
         self._serving_loop: asyncio.AbstractEventLoop | None = None
@@ -361,6 +365,14 @@ class Worker:
                 keeper, self._suspects, expects_fragile=self.workload.has_fragile_tasks
             )
         self._requests = RunRequests(uplink, keeper.held, self.output, lingering, ending)
+        self._stopped = StoppedRuns(
+            keeper,
+            uplink.link,
+            self._executor,
+            self.counts,
+            self._timing.grace_secs,
+            self._is_on_blocked_loop,
+        )
         self._intake.open(uplink, keeper, self._executor, self.output, lingering)
         self._life_cycle.keeper = keeper
         try:
@@ -425,6 +437,9 @@ class Worker:
     def _is_start_blocked(self) -> bool:
         return self._in_process is not None and self._in_process.is_start_blocked()
 
+    def _is_on_blocked_loop(self, token: int) -> bool:
+        return self._in_process is not None and self._in_process.is_on_blocked_loop(token)
+
     def _find_hang(self) -> Hang | None:
         assert self._in_process is not None, "a process pool has no watchdog"
         slot_count = self._concurrency
@@ -486,9 +501,15 @@ class Worker:
         """Returns whether the worker is shutting down, and will soon interrupt its tasks."""
         return self._life_cycle.ending.is_set() and not self._life_cycle.drains_without_timeout
 
+    def run_stopping(self, tokens: list[int], reason: str) -> None:
+        """Follows a run that was told to stop."""
+        self._stopped.begin(tokens, reason)
+
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """Reports the outcome of a run that took `secs` seconds."""
         self._intake.task_left(token, secs)
+        if self._stopped.stops:
+            self._stopped.end(token, ended.error)
         output_stored = self.output.end(token)
         holding = self._keeper.held.get(token)
         if holding is None or holding.phase is LeasePhase.SENDING:
@@ -499,7 +520,7 @@ class Worker:
             if task.at_most_once:
                 ended = as_final_crash(ended)
                 task = task._replace(retries_left=0)
-            self._failure_hooks.call(task, ChildProcessError(ended.error))
+            self._failure_hooks.call(task, ChildProcessError(first_line(ended.error)))
         if holding.phase is LeasePhase.LOST:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
@@ -510,7 +531,7 @@ class Worker:
                 output_stored.add_done_callback(lambda _: self.room_made())
         elif self._life_cycle.is_killing and not holding.cancel_requested:
             self.counts["dropped"] += 1
-            self._keeper.report(report_of_shutdown(holding.task), output_stored)
+            self._keeper.report(report_of_shutdown(holding.task, ended.error), output_stored)
         else:
             self._keeper.report(report_of(holding.task, ended, secs), output_stored)
             if ended.limit:
@@ -519,6 +540,7 @@ class Worker:
 
     def run_given_back(self, token: int) -> None:
         """Returns an unstarted task to its queue."""
+        self._stopped.end(token)
         self._intake.give_back(token)
 
     def room_made(self) -> None:
@@ -600,13 +622,15 @@ class Worker:
         self._executor.give_back()
         self._executor.kill()
         await keeper.until(lambda: not keeper.held.unfinished_count(), QUICK_CLOSE_SECS)
+        errors = self._stopped.abandon()
         # If the cluster is unreachable, nothing can be sent. The leases expire instead.
         if isinstance(self._life_cycle.error, WorkerLost):
             return
         for holding in keeper.held.unfinished():
             token = holding.task.token
             self._intake.task_left(token)
-            keeper.report(report_of_shutdown(holding.task), self.output.end(token))
+            report = report_of_shutdown(holding.task, errors.get(token, ""))
+            keeper.report(report, self.output.end(token))
         close_secs = QUICK_CLOSE_SECS if self._life_cycle.is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
 

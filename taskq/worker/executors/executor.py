@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits, state_of
+from taskq.functions.failure import Stack
 from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.target import WorkerError
@@ -138,6 +139,9 @@ class Runs(Protocol):
     def is_stopping(self) -> bool:
         """Returns whether the worker is shutting down. Any thread may call this."""
 
+    def run_stopping(self, tokens: list[int], reason: str) -> None:
+        """Reports that a started run was told to stop. A batch has several `tokens`."""
+
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """Reports the outcome of a run that took `secs` seconds."""
 
@@ -193,6 +197,12 @@ class Executor(Protocol):
         A running function is interrupted with an exception after a grace period. If a `reason` is
         given, it is interrupted at once.
         """
+
+    def stacks(self, token: int) -> list[Stack]:
+        """Returns where a run that was told to stop hangs, as far as that is known."""
+
+    def kill_programs(self, token: int) -> None:
+        """Kills the subprocesses of an interrupted run, if the executor can tell them apart."""
 
     def kill(self) -> None:
         """Interrupts all runs immediately, as far as that is possible."""

@@ -62,12 +62,15 @@ class Forker:
         if warning := self._hazards.warning():
             _log.warning("%s", warning)
 
-    async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
+    async def launch(
+        self, protocol: asyncio.SubprocessProtocol, mark: str, stacks: int | None
+    ) -> None:
         """Forks a pool process, and connects it to `protocol`.
 
         `mark` identifies the programs that the process starts. It is unused here, because a forked
         process receives its mark in the worker's first message.
         """
+        assert stacks is not None, "only Windows has no pipe for stacks"
         transport = ForkedTransport(protocol)
         async with self._request_lock:
             with contextlib.ExitStack() as child_ends:
@@ -77,7 +80,7 @@ class Forker:
                 child_ends.callback(os.close, answers_writer)
                 try:
                     await transport.connect(commands_writer, answers_reader)
-                    await self._request(transport, [commands_reader, answers_writer])
+                    await self._request(transport, [commands_reader, answers_writer, stacks])
                 except BaseException:
                     transport.close()  # if the process was forked anyway, this makes it exit
                     raise

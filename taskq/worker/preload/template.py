@@ -25,9 +25,9 @@ from taskq.worker.preload import files, inheritance
 
 assert sys.platform != "win32", "imported only where there is a fork"
 
-# The worker's only message. It carries the file descriptors of a new process's two pipes.
+# The worker's only message. It carries the file descriptors of a new process's three pipes.
 REQUEST = b"."
-_PIPE_COUNT = 2
+_PIPE_COUNT = 3
 
 # The template's messages are msgpack arrays that begin with one of these constants.
 FORKED = 0  # [FORKED, process id] answers a successful request
@@ -144,15 +144,16 @@ class Template:
                 os.read(self._wakeup_reader, pipe.READ_SIZE)
                 self._report_exits()
 
-    def _fork_pool_process(self, commands: int, answers: int) -> None:
+    def _fork_pool_process(self, commands: int, answers: int, stacks: int) -> None:
         try:
-            pid = _fork(lambda: self._run_pool_process(commands, answers))
+            pid = _fork(lambda: self._run_pool_process(commands, answers, stacks))
         except OSError as error:
             self._send([FAILED, str(error)])
             return
         finally:
             os.close(commands)
             os.close(answers)
+            os.close(stacks)
         self._children.add(pid)
         # The worker kills a pool process through its process group. Both the template and the new
         # process create that group, because either of them may run first.
@@ -160,7 +161,7 @@ class Template:
             os.setpgid(pid, pid)
         self._send([FORKED, pid])
 
-    def _run_pool_process(self, commands: int, answers: int) -> None:
+    def _run_pool_process(self, commands: int, answers: int, stacks: int) -> None:
         """Undoes the template's set-up in a newly forked process, and then runs tasks."""
         os.setpgid(0, 0)
         signal.set_wakeup_fd(-1)
@@ -172,7 +173,7 @@ class Template:
         os.set_inheritable(answers, False)
         inheritance.enter_pool_process(self._read_only)
         try:
-            child.main_after_fork(commands, answers, self._workload)
+            child.main_after_fork(commands, answers, stacks, self._workload)
         finally:
             inheritance.prepare_exit()
 

@@ -73,7 +73,7 @@ def test_every_end_is_an_outcome_and_frees_the_slot(lab: Lab, executor: str) -> 
 
 
 LONG = """
-import signal, subprocess, time, asyncio
+import re, signal, subprocess, time, asyncio
 from pathlib import Path
 app = taskq.App(queue=os.environ["Q"])
 
@@ -109,6 +109,15 @@ def convert(mark):
 def convert_apart(mark):
     program(mark, start_new_session=True)
     program(mark).wait()
+
+@app.task
+def convert_unmarked(mark):
+    program(mark, env={}).wait()
+
+@app.task
+def convert_and_match(mark):
+    subprocess.run(f"timeout 60 sleep {mark} &", shell=True)
+    re.fullmatch(r"(a+)+", "a" * 60 + "!")
 """
 
 
@@ -185,3 +194,25 @@ def test_programs_end_with_the_run_that_started_them(
         time.sleep(0.3)
         worker.terminate()
     until(lambda: not processes("sleep", mark), within_secs=15)
+
+
+@pytest.mark.slow
+def test_a_program_without_the_mark_ends_when_the_worker_is_killed(lab: Lab) -> None:
+    lab.write(long=LONG)
+    worker = lab.work("long:app", "--concurrency=1")
+    mark = f"91.{os.getpid()}"
+    lab.running("long.convert_unmarked", mark)
+    assert processes("sleep", mark)
+    worker.kill()
+    until(lambda: not processes("sleep", mark))
+
+
+@pytest.mark.slow
+def test_a_forked_process_that_holds_the_lock_is_located_and_loses_its_programs(lab: Lab) -> None:
+    lab.write(long=LONG)
+    lab.work("long:app", "--concurrency=1", "--preload", "--cancel-grace=60s")
+    mark = f"92.{os.getpid()}"
+    lab.submit("long.convert_and_match", mark, timeout=3)
+    until(lambda: processes("sleep", mark))
+    until(lambda: "in convert_and_match" in lab.log())
+    until(lambda: not processes("sleep", mark))

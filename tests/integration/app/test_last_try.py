@@ -56,7 +56,7 @@ def large():
 
 @app.task(name="blocked")
 def blocked():
-    os.system("until grep -q 'was lost' log0; do sleep 0.1; done")
+    os.system("until grep -q 'does not stop' log0; do sleep 0.1; done")
 
 @app.workflow(name="crashing step")
 def crashing_step():

@@ -364,7 +364,7 @@ def test_a_retired_worker_exits_if_only_hanging_runs_are_left(site: Site) -> Non
         supervision.REPORT_VARIABLE: os.devnull,
     }
     worker = site.start(*WORKER, "--executor", "thread", **supervised)
-    until(lambda: "was lost" in site.log(), seen=site.log)
+    until(lambda: "does not stop" in site.log(), seen=site.log)
     worker.send_signal(signal.SIGHUP)
     assert worker.wait(30) == 0
 

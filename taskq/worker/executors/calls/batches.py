@@ -83,6 +83,8 @@ class Batches:
         self.blocked = executor.blocked
         self.add_slot = executor.add_slot
         self.has_overdue = executor.has_overdue
+        self.stacks = executor.stacks
+        self.kill_programs = executor.kill_programs
         self.kill = executor.kill
         self.close = executor.close
         self.child_pids = executor.child_pids
@@ -230,6 +232,10 @@ class Batches:
     def is_stopping(self) -> bool:
         """Returns whether the worker is shutting down."""
         return self._runs.is_stopping()
+
+    def run_stopping(self, tokens: list[int], reason: str) -> None:
+        """Tells the worker all tasks of a run that was told to stop."""
+        self._runs.run_stopping(self._tokens(tokens[0]), reason)
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """Reports an outcome to the worker for each task of a finished run."""

@@ -10,19 +10,17 @@ Python can end neither a thread nor a coroutine by force. A *hang* is one of the
 """
 
 import asyncio
-import sys
 import threading
 import traceback
 from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context
-from types import FrameType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
-from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind, current_run
+from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.functions.context import TaskContext
 from taskq.worker.executors.blocked_runs import BlockedRuns
 from taskq.worker.executors.runtime.shared_loop import SharedLoop
+from taskq.worker.executors.runtime.stacks import frames_of_task, frames_of_thread, run_on_loop
 from taskq.worker.executors.runtime.thread_calls import ThreadCall
 
 # The log shows this many of the innermost frames of a stack.
@@ -139,7 +137,7 @@ class HangFinder:
         thread = self._shared.thread
         assert thread is not None, "the ping has started the loop"
         task = asyncio.current_task(self._shared.loop())
-        blocker = self._blocking_run(load, thread, task)
+        blocker = run_on_loop(self._shared)
         if self._position not in (None, (blocker, task)):
             self._move_count += 1
         self._position = (blocker, task)
@@ -155,19 +153,6 @@ class HangFinder:
                 [RunPlace(blocker, thread, is_stopped=True)],
                 self._can_any_finish(load.threads),
             )
-
-    def _blocking_run(
-        self, load: Load, thread: threading.Thread, task: asyncio.Task[Any] | None
-    ) -> TaskContext | None:
-        """Returns the run whose code the loop is executing, or None if that is not known."""
-        for run, place, _ in load.coroutines:
-            if place is task:
-                return run
-        # The code is in a callback, or in an asyncio task that a run has created.
-        context = _context_of_callback(thread)
-        if context is None and task is not None:
-            context = task.get_context()
-        return None if context is None else cast("TaskContext | None", context.get(current_run))
 
     def _used_up_pools(self, load: Load) -> Iterator[Hang]:
         for pool, calls in self._shared.thread_calls.used_up_pools().items():
@@ -200,40 +185,10 @@ class HangFinder:
         )
 
 
-def _context_of_callback(thread: threading.Thread) -> Context | None:
-    """Returns the context variables of the callback that an event loop's thread is executing.
-
-    Python shows a thread only its own context, so this looks for asyncio's handle on the stack.
-    Other loops, such as uvloop, have no such frame.
-    """
-    for frame in _frames_of_thread(thread):
-        if frame.f_code.co_name == "_run":
-            handle = frame.f_locals.get("self")
-            if isinstance(handle, asyncio.Handle):
-                return getattr(handle, "_context", None)
-    return None
-
-
-def _frames_of_thread(thread: threading.Thread) -> Iterator[FrameType]:
-    """Yields a thread's frames, the innermost first."""
-    frame = sys._current_frames().get(thread.ident or 0)
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def _frames_of_task(task: asyncio.Task[Any]) -> Iterator[FrameType]:
-    """Yields the frames of a suspended asyncio task, the outermost first."""
-    awaitable: object = task.get_coro()
-    while frame := getattr(awaitable, "cr_frame", None):
-        yield frame
-        awaitable = getattr(awaitable, "cr_await", None)
-
-
 def _format_stack(place: threading.Thread | asyncio.Task[Any]) -> str:
     if isinstance(place, asyncio.Task):
-        frames = list(_frames_of_task(place))
+        frames = list(frames_of_task(place))
     else:
-        frames = list(_frames_of_thread(place))[::-1]
+        frames = frames_of_thread(place.ident)
     lines = ((frame, frame.f_lineno) for frame in frames[-_FRAMES_SHOWN:])
     return "".join(traceback.StackSummary.extract(lines).format())

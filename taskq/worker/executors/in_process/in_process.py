@@ -20,6 +20,7 @@ from dataclasses import dataclass
 
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.functions.context import TaskContext, Waits, enter
+from taskq.functions.failure import Stack
 from taskq.functions.function import Ended, failed
 from taskq.functions.hooks import sentry
 from taskq.functions.hooks.around import in_thread
@@ -41,6 +42,7 @@ from taskq.worker.executors.in_process.hangs import Hang, HangFinder, Load, RunP
 from taskq.worker.executors.in_process.request_inbox import RequestInbox
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.runtime.shared_loop import BACKGROUND_SECS, SharedLoop
+from taskq.worker.executors.runtime.stacks import run_on_loop, stacks_of_run, with_remaining_threads
 from taskq.worker.executors.runtime.started_programs import MARK_VARIABLE, Guard, worker_mark
 from taskq.worker.logs.replays import filter_replays
 from taskq.worker.logs.stream import write_lines_at_once
@@ -156,6 +158,8 @@ class InProcess:
         else:
             error = task.exception()
             ended = task.result() if error is None else failed(error)
+        if context.stop_reason:
+            ended = with_remaining_threads(ended, context, self._shared)
         self._coroutine_queue.done(context, ended, time.monotonic() - began)
         self._fill()
 
@@ -210,6 +214,20 @@ class InProcess:
         """Stops a task. A coroutine is cancelled at once, but a thread may get a grace period."""
         self._coroutine_queue.stop(token, reason)
         self._threads.run_queue.stop(token, reason)
+
+    def stacks(self, token: int) -> list[Stack]:
+        """Returns where a run is now."""
+        context = self._coroutine_queue.context(token) or self._threads.run_queue.context(token)
+        if context is None:
+            return []
+        return stacks_of_run(context, self._threads.thread_id(token), self._shared)
+
+    def is_on_blocked_loop(self, token: int) -> bool:
+        """Returns whether a run is a coroutine, and the loop is executing the code of any run."""
+        return bool(self._coroutine_queue.context(token) and run_on_loop(self._shared))
+
+    def kill_programs(self, token: int) -> None:
+        """Does nothing, because the programs of concurrent runs cannot be told apart."""
 
     def kill(self) -> None:
         """Stops all runs without a grace period."""
@@ -338,6 +356,11 @@ class _Threads:
             running.is_stopped = True
             running.interruption.stop(context.stop_reason)
 
+    def thread_id(self, token: int) -> int | None:
+        """Returns the id of a run's thread, or None if its function is not running in one."""
+        running = self._running.get(token)
+        return None if running is None else running.thread.ident
+
     def places(self) -> list[RunPlace]:
         """Returns the running functions, each with its thread."""
         return [
@@ -441,6 +464,7 @@ class _RunQueue:
         elif context is not None:
             context.cancel(reason or CANCELLED_REASON)
             self._on_stop(token, bool(reason))
+            self._runs.run_stopping([token], reason)
 
     def stop_all(self) -> None:
         """Stops every running task without a grace period."""

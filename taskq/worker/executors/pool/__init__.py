@@ -6,5 +6,6 @@
 - `startup`, `assigned_runs`: track the start of a pool process, and the tasks sent to it.
 - `launcher`, `demand`: start pool processes, and decide how many are needed.
 - `pipe`: the messages between the worker and a pool process.
+- `stack_dump`: gets the stacks of a pool process that cannot answer messages.
 - `usage`: measures CPU and memory.
 """

@@ -21,10 +21,11 @@ from taskq.worker.executors.runtime.started_programs import MARK_VARIABLE
 # `gc.freeze` excludes the imported objects from all later garbage collections.
 _BOOT = (
     "import gc; gc.disable(); "
-    "import sys, json; root, path, parent, target = json.loads(sys.argv[1]); sys.argv[1:] = []; "
+    "import sys, json; root, path, parent, target, stacks = json.loads(sys.argv[1]); "
+    "sys.argv[1:] = []; "
     "sys.path[:0] = [root]; sys.path += path; "
     "from taskq.worker.executors.child import main; "
-    "gc.freeze(); gc.enable(); main(parent, path, target)"
+    "gc.freeze(); gc.enable(); main(parent, path, target, stacks)"
 )
 
 
@@ -52,10 +53,13 @@ class Launcher(Protocol):
     def open(self, on_lost: Callable[[WorkerError], None]) -> None:
         """Prepares the launcher. It will call `on_lost` if it can no longer start processes."""
 
-    async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
+    async def launch(
+        self, protocol: asyncio.SubprocessProtocol, mark: str, stacks: int | None
+    ) -> None:
         """Starts a process that leads a process group, and connects it to `protocol`.
 
         `mark` is put in the process's environment, so that any subprocesses can be found later.
+        The process inherits the file descriptor `stacks`, if there is one (`stack_dump.py`).
         Raises WorkerError or OSError.
         """
 
@@ -82,7 +86,9 @@ class Spawner:
         """Prepares the loop for child processes."""
         watch_children_cooperatively(asyncio.get_running_loop())
 
-    async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
+    async def launch(
+        self, protocol: asyncio.SubprocessProtocol, mark: str, stacks: int | None
+    ) -> None:
         """Starts an interpreter, and connects its pipes to `protocol`."""
         await asyncio.get_running_loop().subprocess_exec(
             lambda: protocol,
@@ -90,8 +96,9 @@ class Spawner:
             "-P",  # do not prepend the working directory to `sys.path`
             "-c",
             _BOOT,
-            json.dumps([ROOT, sys.path, os.getpid(), self._target]),
+            json.dumps([ROOT, sys.path, os.getpid(), self._target, stacks]),
             stderr=None,
+            pass_fds=() if stacks is None else (stacks,),
             env={**os.environ, MARK_VARIABLE: mark},
             # A separate session keeps the terminal's Ctrl-C away from the process. It also lets the
             # worker kill a cancelled task together with its subprocesses.

@@ -29,7 +29,7 @@ CANCEL = 2
 RECALL = 3
 # [number, lease ms or None, error code, error text]: answers EXTEND.
 EXTENDED = 4
-# [token]: raises RunStopped in the running task.
+# [token]: raises RunStopped in the running task. The child answers with STOPPING.
 STOP = 5
 # [token, is stuck, gets extra slot]: tells a task that waits for another task whether all of the
 # worker's tasks are blocked, and whether the worker can run the awaited task anyway.
@@ -65,6 +65,11 @@ PUT = 8
 MARK = 9
 # []: the app has been imported, and its start hooks are about to run.
 IMPORTED = 10
+# [token, stacks, fields of Origin]: says where the running task was when STOP arrived, and which
+# programs are that task's.
+STOPPING = 11
+# []: the child must be replaced, because it has killed a program that the app may still refer to.
+SPENT = 12
 
 # The maximum size of one read. It is large so that a busy parent receives many outcomes at once.
 READ_SIZE = 256 * 1024

@@ -6,22 +6,28 @@ messages, and `child.py` is the program at the other end.
 
 import asyncio
 import signal
+import sys
 from typing import Any, Protocol, cast
 
 from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.client.runtime.parent import KILL, send_signal
+from taskq.functions.failure import Stack
 from taskq.functions.function import Ended
 from taskq.worker.executors.executor import TaskRun
 from taskq.worker.executors.pool import pipe
 from taskq.worker.executors.pool.assigned_runs import AssignedRuns
 from taskq.worker.executors.pool.launcher import Launcher
+from taskq.worker.executors.pool.stack_dump import StackDump
 from taskq.worker.executors.pool.startup import Startup
+from taskq.worker.executors.runtime.run_programs import Origin, kill_programs
 from taskq.worker.executors.runtime.started_programs import kill_marked, new_mark
 from taskq.worker.logs.records import levels
 
 # How long to wait for the pipe to close after the process has exited. One of its subprocesses may
 # keep the pipe open.
 PIPE_CLOSE_SECS = 0.5
+# A process that takes longer to answer STOP is probably in a call that holds the interpreter lock.
+ANSWER_SECS = 0.02
 
 _STDIN = 0
 _STDOUT = 1
@@ -75,6 +81,11 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self.since = 0.0  # when the process began its current task, or became idle
         self.recalled = False  # whether a `recall` is unanswered
 
+        # What is known about the latest run that was interrupted.
+        self._interrupted_token: int | None = None
+        self._answer: tuple[list[Stack], Origin] | None = None  # from the message STOPPING
+        self._dump = StackDump()  # used if that message does not come
+
         # The reasons for replacing the process.
         self.was_killed = False  # whether the worker has killed it
         self.was_interrupted = False  # whether a task got RunStopped, or used up a thread pool
@@ -84,7 +95,13 @@ class PoolProcess(asyncio.SubprocessProtocol):
     async def start(self) -> None:
         """Starts the process, and waits until it has loaded the app. Raises WorkerError."""
         began = self._loop.time()
-        await self._launcher.launch(self, self.mark)
+        try:
+            await self._launcher.launch(self, self.mark, self._dump.writer)
+        except BaseException:
+            self._dump.close()
+            raise
+        finally:
+            self._dump.close_writer()
         try:
             self.send([pipe.LOAD, self.mark, levels(), self._owner.queues])
             await self.startup.wait(self.pid)
@@ -146,15 +163,53 @@ class PoolProcess(asyncio.SubprocessProtocol):
             stdin.write(b"".join(self._buffer))
         self._buffer.clear()
 
+    def interrupt(self, token: int) -> None:
+        """Raises RunStopped in the running task, and finds out where that task is."""
+        self.send([pipe.STOP, token])
+        if token != self._interrupted_token:
+            self._interrupted_token = token
+            self._answer = None
+            self._dump.clear()
+            self._loop.call_later(ANSWER_SECS, self._dump_unless_answered, token)
+
+    def _dump_unless_answered(self, token: int) -> None:
+        if self._answer is None and self.is_running(token) and not self._has_exited:
+            self._dump.request(self.pid)
+
+    def is_running(self, token: int) -> bool:
+        """Returns whether the task with this token is the one that the process is running."""
+        return bool(self.assigned) and self.assigned[0].task.token == token
+
+    def stacks(self, token: int) -> list[Stack]:
+        """Returns where a task was when it was interrupted, as far as that is known."""
+        if token != self._interrupted_token:
+            return []
+        return self._dump.stacks() if self._answer is None else self._answer[0]
+
+    def kill_programs_of_run(self, token: int) -> None:
+        """Kills the subprocesses of an interrupted task that is still running."""
+        if not self.stacks(token):
+            return  # the process has had no chance to react
+        # A process that cannot answer will be replaced, and all its programs would end with it.
+        origin = Origin() if self._answer is None else self._answer[1]
+        if kill_programs(self.pid, self.mark, origin):
+            self.is_spent = True
+
     def kill(self) -> None:
         """Kills the process, and the subprocesses that its tasks have started."""
         if self.alive:
             self.was_killed = True
             send_signal(self.pid, KILL)
-            kill_marked(self.mark)
+            kill_marked(self.mark, leaders=[self.pid])
 
     def kill_programs(self) -> None:
-        """Kills the subprocesses that remain after the process has exited."""
+        """Kills the subprocesses that remain after the process has died."""
+        if sys.platform != "win32":
+            send_signal(self.pid, KILL)  # `kill_marked` works only on Linux
+        kill_marked(self.mark, leaders=[self.pid])
+
+    def _kill_helpers(self) -> None:
+        """Kills the marked subprocesses of a process that has exited after an interruption."""
         if self._launcher.is_forking:
             # `kill_marked` looks for the mark in /proc, which shows only a program's initial
             # environment. A forked pool process sets the mark too late to appear there, so the
@@ -173,7 +228,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self.kill()
         await asyncio.shield(self.exited)
         if self.was_interrupted:
-            self.kill_programs()  # the interrupted task could not wait for its subprocesses
+            self._kill_helpers()
         self._transport.close()
 
     # --- called by asyncio ----------------------------------------------------------------------
@@ -213,6 +268,12 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 )
             elif kind == pipe.LOG:
                 self._owner.logged(fields[0])
+            elif kind == pipe.STOPPING:
+                token, stacks, since, delegated = fields
+                if token == self._interrupted_token:
+                    self._answer = stacks, Origin(tuple(since), delegated)
+            elif kind == pipe.SPENT:
+                self.is_spent = True
             else:
                 self.startup.receive(kind, fields)
 
@@ -239,6 +300,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
         if self.exited.done():
             return
         self.exited.set_result(None)
+        self._dump.close()
         if self.startup.is_over:
             self._owner.gone(self)
         else:

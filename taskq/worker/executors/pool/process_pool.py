@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from taskq.client.runtime.current_run import WaitTarget
 from taskq.errors import TaskqError
+from taskq.functions.failure import Stack, describe_stacks
 from taskq.functions.function import Ended
 from taskq.functions.interruption import STOPPING_REASON
 from taskq.registry import MESSAGES
@@ -146,8 +147,10 @@ class ProcessPool:
 
     def stop(self, token: int, reason: str = "") -> None:
         """Stops a task, whether it is waiting, sent ahead or running."""
-        if token in self._stopper.stopping:
-            return
+        if stop := self._stopper.stopping.get(token):
+            if stop.reason or not reason:
+                return
+            self._stopper.call_off(token)  # a time limit cuts a cancellation's grace period short
         for run in self._waiting:
             if run.task.token == token:
                 self._waiting.remove(run)
@@ -160,8 +163,23 @@ class ProcessPool:
                     process.recall()  # stopping takes time, which would delay the other tasks
                 if tokens[0] == token:
                     self._stopper.begin(process, token, reason)
+                    self._runs.run_stopping([token], reason)
                 else:
                     self._unwanted.add(token)
+
+    def stacks(self, token: int) -> list[Stack]:
+        """Returns where a run was when it was interrupted."""
+        process = self._process_running(token)
+        return [] if process is None else process.stacks(token)
+
+    def kill_programs(self, token: int) -> None:
+        """Kills the subprocesses of an interrupted run."""
+        if process := self._process_running(token):
+            process.kill_programs_of_run(token)
+
+    def _process_running(self, token: int) -> PoolProcess | None:
+        ready = self._processes.ready
+        return next((process for process in ready if process.is_running(token)), None)
 
     def kill(self) -> None:
         """Raises RunStopped in all runs. If a run does not end, `close` later kills its process."""
@@ -306,7 +324,7 @@ class ProcessPool:
 
     def waits(self, process: PoolProcess, token: int, begins: bool, awaited: WaitTarget) -> None:
         """Records that a task starts or stops waiting for another task or for queue capacity."""
-        if process.assigned and process.assigned[0].task.token == token:
+        if process.is_running(token):
             self.blocked.changed(token, begins, awaited)
 
     def _is_stopping(self) -> bool:
@@ -314,9 +332,8 @@ class ProcessPool:
 
     def _tell_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
         """Tells a waiting task whether all the worker's tasks are blocked."""
-        for process in self._processes.ready:
-            if process.assigned and process.assigned[0].task.token == token:
-                process.send([pipe.STUCK, token, stuck, gets_extra_slot])
+        if process := self._process_running(token):
+            process.send([pipe.STUCK, token, stuck, gets_extra_slot])
 
     def _take_back(self, returned: list[TaskRun]) -> None:
         """Requeues returned tasks at the front, unless they must be cancelled or given back."""
@@ -400,7 +417,8 @@ class ProcessPool:
             self._progress_at = self._loop.time()
             secs = self._progress_at - process.since
             process_died(runs[0].task, reason, secs)
-            died = Ended(ok=False, error=reason, died=True)
-            self._end(token, CANCELLED if was_cancelled else died, secs)
+            ended = CANCELLED if was_cancelled else Ended(ok=False, error=reason, died=True)
+            error = describe_stacks(ended.error, process.stacks(token))
+            self._end(token, ended._replace(error=error), secs)
             self._take_back(runs[1:])
         self._processes.replace_exited(process)

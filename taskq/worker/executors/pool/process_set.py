@@ -81,6 +81,8 @@ class ProcessSet:
         await process.start()
         if not process.alive:
             raise WorkerError(f"A pool process {process.how_it_ended()} as soon as it was ready.")
+        self._guard.add(process.pid)
+        process.exited.add_done_callback(lambda _: self._guard.remove(process.pid))
         if process.startup.reports_to_sentry:
             sentry.ignore_log()
         self.ready.append(process)

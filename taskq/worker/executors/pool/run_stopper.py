@@ -46,7 +46,7 @@ class RunStopper:
         process.send([pipe.CANCEL, token, reason or CANCELLED_REASON])
         if not reason:
             await real_sleep_async(self._grace_secs)
-        process.send([pipe.STOP, token])
+        process.interrupt(token)
         await real_sleep_async(self._grace_secs)
         is_timeout = reason not in ("", STOPPING_REASON)  # neither a cancellation nor a shutdown
         process.timeout_reason = reason if is_timeout else ""

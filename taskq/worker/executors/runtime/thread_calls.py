@@ -95,6 +95,10 @@ class ThreadCalls:
         if call.thread is None:
             self._calls.pop(call, None)
 
+    def threads_of(self, run: TaskContext) -> list[threading.Thread]:
+        """Returns the threads that are executing a run's calls."""
+        return [call.thread for call in self._calls.copy() if call.thread and call.run is run]
+
     def used_up_pools(self) -> dict[ThreadPoolExecutor, list[ThreadCall]]:
         """Returns the pools that are used up, each with the calls in its threads."""
         by_pool: dict[ThreadPoolExecutor, list[ThreadCall]] = {}

@@ -23,7 +23,7 @@ class CancelledAtTheLastMoment(Future):
 def test_an_extension_is_cancelled_while_its_answer_arrives(monkeypatch, is_early) -> None:
     monkeypatch.setattr(child, "Future", CancelledAtTheLastMoment)
     parent = Mock()
-    process = child.PoolChild(Mock(), parent, Mock(), Mock(), queues=[])
+    process = child.PoolChild(Mock(), parent, Mock(), Mock(), Mock(), queues=[])
     extension = process._extend(token=7, lease_ms=500)
     _, number, *_ = parent.send.call_args.args[0]
     if is_early:
@@ -43,7 +43,7 @@ def test_a_task_keeps_its_result_unless_its_message_says_otherwise(option, keeps
     workload = Mock()
     run_function = workload.clean.new.return_value.run
     run_function.return_value = Ended(ok=True)
-    process = child.PoolChild(workload, parent, Mock(), Mock(), queues=[])
+    process = child.PoolChild(workload, parent, Mock(), Mock(), Mock(), queues=[])
     token = 7
     retries_left = 3
     fields = [token, bytes(16), "mail", "send", 1, {}, b"{}", None, retries_left]

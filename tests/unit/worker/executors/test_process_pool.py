@@ -18,7 +18,7 @@ class ScriptedLauncher(Mock):
 
     is_forking = False
 
-    async def launch(self, process, mark):
+    async def launch(self, process, mark, stacks):
         self.process = process
         process.kill = Mock()
         process.end = AsyncMock()
