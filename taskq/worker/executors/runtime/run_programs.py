@@ -133,7 +133,7 @@ def kill_programs(leader: int, mark: str, origin: Origin) -> bool:
     killed: dict[int, _Process] = {}
     processes: list[_Process] = []
     for _ in range(_SEARCHES_MAX):
-        processes = sorted(_processes())
+        processes = _processes()
         programs = _programs_of_run(processes, leader, mark, origin)
         remaining = [program for program in programs if program.pid not in killed]
         if not remaining:
@@ -187,14 +187,17 @@ def _read_moment(last_pid_file: int | None) -> Moment:
     return int(secs * _TICKS_PER_SEC), last_pid
 
 
-def _processes() -> Iterator[_Process]:
-    """Yields the system's processes, except those that have exited."""
+def _processes() -> list[_Process]:
+    """Returns the system's processes that have not exited, the oldest first."""
+    processes: list[_Process] = []
     if sys.platform != "win32":
         rows = _rows_of_proc() if sys.platform == "linux" else _rows_of_ps()
         for pid, parent, state, ticks in rows:
             with contextlib.suppress(OSError):  # the process has just exited
+                process = _Process((ticks, pid), pid, parent, os.getpgid(pid), os.getsid(pid))
                 if not state.startswith(b"Z"):
-                    yield _Process((ticks, pid), pid, parent, os.getpgid(pid), os.getsid(pid))
+                    processes.append(process)
+    return sorted(processes)
 
 
 # A process's id, its parent's id, its state, and the clock tick of its start.
