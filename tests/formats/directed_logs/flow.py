@@ -170,7 +170,7 @@ def full_queue_refuses_the_tasks_of_another(log):
 
 @reaches("QUEUE_SHARES", level=6)
 def dead_letters_exceed_the_bytes_of_waiting_tasks(log):
-    log.configure(queue_bytes_threshold=2_000)
+    log.configure(queue_bytes_threshold=3_500)
     for _ in range(3):
         log.kill(log.start(payload=bytes(1_000), terms={"notify": "https://hooks.example/"}))
     log.apply(commands.Retain())
