@@ -12,7 +12,7 @@ from chaos.sim.directory import state_view
 from chaos.sim.disk import GONE, Disk
 from chaos.sim.fabric import Fabric
 from chaos.sim.leveldb import SimDatabase
-from chaos.sim.process import Process
+from chaos.sim.process import SETTINGS, TIGHT_SETTINGS, Process, is_tight
 from chaos.sim.world import World
 from cluster.storage.errors import StorageFailed
 
@@ -42,6 +42,7 @@ class Machine:
         self.powered = True
         self.checks: Checks | None = None
         self.boots = 0
+        self.settings = TIGHT_SETTINGS if is_tight(world) else SETTINGS
         self.lazy = False  # durability `interval`
         self.apply_secs = 0.0  # the time to apply one entry; see `slow_applying.py`
         self._awaited: Callable[[], None] | None = None

@@ -128,7 +128,7 @@ class Process:
             directory,
             INTERVAL_POLICY if machine.lazy else POLICY,
             DiskSpace(directory.free_bytes, RESERVE_BYTES),
-            TIGHT_SETTINGS if is_tight(machine.world) else SETTINGS,
+            machine.settings,
             compact_secs=COMPACT_SECS if is_compacting(machine.world) else None,
             group=GroupSettings(machine.name, machine.members, machine.name, PORT, TRUST),
             environment=self.environment(),

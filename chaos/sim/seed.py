@@ -11,6 +11,8 @@ from chaos.checkers import violations
 from chaos.history import Final, History
 from chaos.sim.availability import AvailabilityCheck
 from chaos.sim.caller import RATE_MAX, RATE_MIN, Caller
+from chaos.sim.capacity.clients import CapacityActors
+from chaos.sim.capacity.limits import SMALL_SETTINGS
 from chaos.sim.checks import Checks
 from chaos.sim.clients import Actors, Crowd, viewed
 from chaos.sim.clocks import Clock
@@ -60,10 +62,13 @@ LAZY_CHANCE = 0.1
 # Of the runs that begin with three nodes, so many have spare ones that join and leave, or begin
 # with one.
 MEMBERS_CHANCE = 0.3
-# The workloads, which seeds have in turn: plain tasks, and those of `flow/` and `workflows/`.
-TASKS, FLOW, WORKFLOWS = "tasks", "flow", "workflows"
-LOADS = (TASKS, FLOW, TASKS, TASKS, FLOW, WORKFLOWS)
-# The tasks of the last two have so long to end.
+# The workloads, which seeds have in turn: plain tasks, and those of the folders with these names.
+TASKS, FLOW, WORKFLOWS, CAPACITY = "tasks", "flow", "workflows", "capacity"
+LOADS = (
+    *(TASKS, FLOW, TASKS, CAPACITY, FLOW, WORKFLOWS),
+    *(TASKS, FLOW, TASKS, TASKS, FLOW, WORKFLOWS),
+)
+# The tasks of all but the first have so long to end.
 DRAIN_SECS = 180.0
 
 
@@ -129,6 +134,11 @@ class Run:
         elif load == WORKFLOWS:
             self.actors = WorkflowActors(world, self._caller, self.checks.oracle.machine)
             self.checks.oracle.judge = self.actors.applied
+        elif load == CAPACITY:
+            self.actors = CapacityActors(world, self._caller, self.checks.oracle.machine)
+            self.checks.oracle.judge = self.actors.applied
+            for machine in self.machines.values():
+                machine.settings = SMALL_SETTINGS
         self.operator = None
         if founders:
             members = lambda: set(self.checks.oracle.voters.members)  # noqa: E731

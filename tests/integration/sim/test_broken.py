@@ -5,6 +5,7 @@ import pytest
 
 from chaos.sim import broken_disks, broken_members  # noqa: F401  # their builds are among all
 from chaos.sim.broken import BUILDS, first_caught
+from chaos.sim.capacity import broken as broken_capacity  # noqa: F401  # these, too
 from chaos.sim.flow import broken  # noqa: F401  # and so are these
 
 # The weakest is caught by about every second seed (chaos/sim/README.md).
