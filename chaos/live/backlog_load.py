@@ -24,13 +24,12 @@ from taskq.commands import (
     DeregisterWorker,
     Nack,
     RegisterWorker,
-    SubmitTask,
-    SubmitTasks,
     TaskResult,
     TaskResults,
 )
-from taskq.errors import ErrorCode, Refusal
+from taskq.errors import Refusal
 from taskq.machine.store.pages.rows import CLUSTER_READY_MIN
+from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import ClaimedTask
 
 IDLE_QUEUE = "backlog-idle"
@@ -114,11 +113,10 @@ class BacklogLoad:
 
     async def _submit(self, queue: str, count: int) -> None:
         ids = [self._new_id() for _ in range(count)]
-        batch = [SubmitTask(task_id, queue, payload=payload_of(task_id)) for task_id in ids]
-        # A full disk refuses all new tasks of a batch, so sending it again keeps their order.
-        while refusals := _refusals_in(await self._send(SubmitTasks(batch))):
-            assert all(refusal.code == ErrorCode.DISK_FULL for refusal in refusals), refusals
-            await asyncio.sleep(PAUSE_SECS)
+        batch = [NewTask(task_id, queue, payload=payload_of(task_id)) for task_id in ids]
+        # While the disks are low, a queue may have room only for the small tasks of a batch. An
+        # atomic batch is refused as a whole, so sending it again keeps the order.
+        await self._send(Enqueue(batch, atomic=True))
         self._ready[queue].extend(ids)
 
     def _new_id(self) -> bytes:

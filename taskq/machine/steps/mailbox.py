@@ -185,7 +185,7 @@ def _receiver(
 ) -> bytes | Refusal:
     """Returns the id of the task that should receive a signal, submitting `new_task` if needed.
 
-    - `needs_room`: whether to check the capacity of the queue and the cluster.
+    - `needs_room`: whether to check the capacity of the queue.
     - `exceeds_caps`: whether the new task is exempt from the caps on waiting tasks.
     """
     key = key_in(new_task.queue, new_task.terms["unique"])

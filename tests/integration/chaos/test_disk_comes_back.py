@@ -271,8 +271,9 @@ async def test_a_small_reserve_leaves_room_to_merge(
         async with AsyncClient(node.url) as client:
             await leveled(client)
             with pytest.raises(TaskqError, match="needed to compact"):  # noqa: PT012
-                while True:
-                    await client.submit("q", 4 * VALUE, retry_full=False)
+                while True:  # Waiting tasks could take only a third of the volume.
+                    handle = await client.submit("q", 4 * VALUE, keep_args=True, retry_full=False)
+                    await handle.cancel()
             await Load(client).delete()
             await until_metrics(node, lambda found: found["tq_state_disk_bytes"] < MIB)
             await until_metrics(node, lambda found: not found["tq_growth_refused"])

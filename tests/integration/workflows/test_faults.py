@@ -160,14 +160,14 @@ def test_each_step_runs_once_although_a_worker_is_killed_after_each(lab: Lab) ->
     assert handle.result(timeout=30) == lines(lab) == [f"{one} {one}" for one in range(10)]
 
 
-@pytest.mark.parametrize("others", [0, WAITING_MAX - 3], ids=["alone", "in a full cluster"])
+@pytest.mark.parametrize("others", [0, WAITING_MAX - 3], ids=["alone", "in a full queue"])
 def test_workflows_three_deep_end_on_a_worker_with_one_slot(lab: Lab, others: int) -> None:
     lab.write(shop=HEAD + TREE)
-    unserved = [lab.client.submit("unserved", b"") for _ in range(others)]
+    unserved = [lab.client.submit(lab.queue, b"", delay=1_200) for _ in range(others)]
     handles = [lab.submit("tree", str(number), 3) for number in range(3)]
     if others:
         with pytest.raises(taskq.QueueFull):
-            lab.client.submit("unserved", b"", timeout=0.2)
+            lab.client.submit(lab.queue, b"", timeout=0.2)
     lab.work("shop:app", "--concurrency=1")
     assert [handle.result(timeout=50) for handle in handles] == [8, 8, 8]
     assert len(lines(lab)) == len(set(lines(lab))) == 24
