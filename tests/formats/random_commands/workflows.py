@@ -86,7 +86,8 @@ def act(scene):
     if scene.chance(0.02):
         return actions.StopWorker(WORKERS[0])
     task_id = scene.pick(*scene.workflow_ids[-15:])
-    action = scene.pick(*actions.Action, *actions.InternalAction).value
+    internal_actions = getattr(actions, "InternalAction", ())  # releases up to 0.6.0 have none
+    action = scene.pick(*actions.Action, *internal_actions).value
     on_ids = actions.ActOnIds(action, [task_id, scene.recent_id()])
     if scene.chance(0.3):
         on_ids = on_ids._replace(
