@@ -41,7 +41,7 @@ def test_a_limited_key_acts_only_in_its_queues(node):
     ours, (theirs,) = fill(node, ACT_COUNT_MAX + 1, "mail.a"), fill(node, 1, "sms", 500)
     mail, nobodys = node.peer("mail"), task_id(999)
     assert node.ask(mail, ActOnTasks("cancel", queue="sms")).code == "PERMISSION_DENIED"
-    acted = node.ask(mail, ActOnTasks("run_now", [nobodys, ours[0], theirs]))
+    acted = node.ask(mail, ActOnTasks("redrive", [nobodys, ours[0], theirs]))
     reasons = [(nobodys, "not_found"), (ours[0], "wrong_state"), (theirs, "not_found")]
     assert [one[:2] for one in acted.skipped] == reasons
     first = node.ask(mail, ActOnTasks("cancel", all_tasks=True))
