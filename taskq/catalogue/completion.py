@@ -21,7 +21,7 @@ from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER
 from taskq.messages.catalogue import Function
 from taskq.messages.flow import NewTask, Submit
 from taskq.messages.undos import UNDO_HEADER
-from taskq.typed.codec import JSON
+from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, JSON, codec_of
 
 # The options that a task cannot go without. A tag that cannot be computed is left out instead.
 _KEYS = ("unique", "lane")
@@ -81,7 +81,13 @@ class Completion:
             return template
         named = self._arguments_of(task, settings)
         if named is None:
-            self._refuse_keys(settings, "it is made of arguments that cannot be read here")
+            reason = "it is made of arguments that cannot be read here"
+            if (
+                not self._function.is_raw
+                and codec_of(task.headers.get(CONTENT_TYPE_HEADER)) is None
+            ):
+                reason += f" (JSON needs the header {CONTENT_TYPE_HEADER}={CONTENT_TYPE_JSON})"
+            self._refuse_keys(settings, reason)
             return self._build(self._with_fixed_tags(settings), {}, {})
         return self._build(settings, named, task.headers)
 

@@ -169,8 +169,10 @@ def command_of(tuple_class: Any, message: Any) -> Any:
     terms = getattr(command, "terms", None)
     if terms and "max_retries" not in fields:
         command = command._replace(max_retries=default_retries(terms))
-    # A field may be set to its default, so record it before the task gets its function's options.
-    return marked(command, [OPTION_OF_FIELD[field] for field in fields]) if fields else command
+    # A field that is set to its default looks omitted, and would get the function's option.
+    defaults = SubmitTask._field_defaults
+    passed = [OPTION_OF_FIELD[name] for name in fields if getattr(command, name) == defaults[name]]
+    return marked(command, passed) if passed else command
 
 
 @cache

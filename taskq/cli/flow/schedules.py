@@ -194,7 +194,7 @@ def put_schedule(
     payload, headers = payload_of(json_args, file)
     headers = with_headers(headers, options["headers"])
     warn_unless_json(file, payload, headers)
-    task_options = empty_as_none(given_flags(options)) | {"headers": headers}
+    task_options: dict[str, Any] = empty_as_none(given_flags(options)) | {"headers": headers}
     spec = TaskSpec(name=task, payload=payload, **task_options)
     try:
         # A time zone in the cron expression takes precedence over --timezone.

@@ -51,7 +51,8 @@ def with_tasks(request: Any, tasks: list[Submit]) -> Any:
         return request._replace(tasks=tasks)
     if kind in (PutSteps, Wait):
         pairs = zip(request.children, tasks, strict=True)
-        return request._replace(children=[Child(*old)._replace(task=new) for old, new in pairs])
+        children = [Child(*old)._replace(task=NewTask(*new)) for old, new in pairs]
+        return request._replace(children=children)
     if kind in (Deliver, DeliverFromRun):
         return request._replace(start=tasks[0])
     if kind is PutSchedule:

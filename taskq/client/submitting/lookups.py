@@ -14,7 +14,7 @@ down their batches by a quarter. `marks.py` explains the terms.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import batched
 from typing import Any, ClassVar, NamedTuple, Protocol
 from weakref import WeakKeyDictionary
@@ -22,7 +22,6 @@ from weakref import WeakKeyDictionary
 from taskq.client.network.channel import Channel
 from taskq.client.submitting.carriers import tasks_in, with_tasks
 from taskq.client.submitting.marks import (
-    MARK_HEADER,
     Passed,
     given_options,
     is_marked,
@@ -75,16 +74,16 @@ class Found(NamedTuple):
     # Why the lookup has failed. Such a result is not cached.
     error: TaskqError | None = None
 
-    def apply(self, task: Submit, passed: Iterable[str]) -> Submit:
+    def apply(self, task: Submit, passed: Collection[str]) -> Submit:
         """Returns the task to send. Raises InvalidRequest, or the error of the lookup."""
         if self.error is not None:
             raise self.error.with_traceback(None)
         if self.definition is None and not self.is_foreign:
-            return marked(task, tuple(passed))
+            return marked(task, passed)
         unmarked = task._replace(headers=without_mark(task.headers)) if is_marked(task) else task
         if self.definition is None:
             return unmarked
-        return self.definition.complete(unmarked, given_options(task, tuple(passed)))
+        return self.definition.complete(unmarked, given_options(task, passed))
 
 
 class Lookups:
@@ -231,9 +230,6 @@ def completed(
     tasks: Sequence[Any], passed: Iterable[Passed], results: Mapping[Name, Found]
 ) -> Iterator[Any]:
     """Yields for each task the task to send, or an error. `results` is for `names_in` the tasks."""
-    if all(found.is_foreign for found in results.values()) and not _has_marks(tasks):
-        yield from tasks
-        return
     for task, options in zip(tasks, passed, strict=False):
         if options is None or isinstance(task, TaskqError) or not task.name:
             yield task
@@ -244,15 +240,13 @@ def completed(
             yield error
 
 
-def _has_marks(tasks: Sequence[Any]) -> bool:
-    return any(MARK_HEADER in task.headers for task in tasks if not isinstance(task, TaskqError))
-
-
 def prepared(channel: Channel, task: Submit, passed: Passed) -> Submit:
     """Completes a task if the cache allows that, and otherwise marks it. This never waits."""
     if passed is None or not task.name:
         return task
     found = lookups_of(channel).cached((task.queue, task.name))
+    if found is not None and found.is_foreign:
+        return task
     try:
         return marked(task, passed) if found is None else found.apply(task, passed)
     except InvalidRequest:

@@ -6,6 +6,7 @@ import pytest
 
 import taskq
 from taskq.cli.main import run
+from taskq.commands import SubmitTask
 from taskq.messages.catalogue import ListFunctions
 from tests.integration.gateway.page.orders import working
 from tests.integration.gateway.rest_node import rest_node
@@ -125,16 +126,17 @@ def test_a_signal_is_not_checked_by_the_function_of_another_queue(rest):
     assert rest.post(path, json={"value": {"item": 1}, "check": True}).is_success
 
 
-def test_a_worker_warns_once_of_a_plain_submit(rest, caplog):
+def test_a_worker_warns_once_of_a_task_without_its_options(rest, caplog):
     rest.put("/v1/limits/db", json={"concurrency": 5}, headers=bearer("boss"))
     assert rest.post(CALL + "guarded", json={"wait": 20, "max_retries": 9}).json()["result"] == 1
     assert "guarded was submitted" not in caplog.text
     for _ in range(2):
-        made = rest.post("/v1/queues/shop/tasks", json={"name": "guarded"})
-        assert rest.get(made.headers["Location"] + "?wait=20").json()["max_retries"] == 3
+        task_id = uuid4()
+        with taskq.Client(rest.url) as client:  # An older client sends the command as it is.
+            client.call(SubmitTask(task_id.bytes, "shop", "guarded"))
+        assert rest.get(f"/v1/tasks/{task_id}?wait=20").json()["max_retries"] == 3
     (line,) = (one for one in caplog.messages if "guarded was submitted" in one)
     assert "hide_args, limits, max_retries, unique" in line
-    assert CALL + "guarded" in line
 
 
 def test_the_command_line(rest, tmp_path, capfd):

@@ -14,6 +14,7 @@ import pytest
 import taskq
 from chaos.live.node import LiveNode
 from cluster.gateway.rest.repeats import id_of_key
+from taskq.client.submitting.marks import without_mark
 from taskq.messages.flow import Enqueue, NewTask
 from tests.integration.gateway.rest_node import rest_node
 from tests.waiting import until
@@ -185,7 +186,7 @@ def test_the_same_key_with_another_request_is_refused(client: httpx.Client) -> N
 
     assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n"}') == 201
     (run,) = client.post("/v1/queues/twice/claims").json()["tasks"]
-    assert run["headers"] == {}
+    assert without_mark(run["headers"]) == {}
     client.post(f"/v1/claims/{run['claim']}/complete")
     trace = f"00-{'1' * 32}-{'2' * 16}-01"
     assert submit('{"name":"n","ttl":null,"kwargs":{"b":2,"a":1}}', traceparent=trace) == 200

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import taskq
+from taskq.client.submitting.marks import without_mark
 from tests.integration.gateway.grpc_node import generate, grpc_node
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.telemetry.test_trace import working
@@ -52,7 +53,9 @@ def test_each_task_of_a_batch_carries_it_unless_it_has_one(tmp_path: Path) -> No
         odd = rest.post("/v1/queues/a/tasks", json={"name": "c"}, headers={"traceparent": "00-x"})
         assert odd.status_code == 201, odd.text
         with taskq.Client(node.url) as client:
-            found = {task.name: dict(client.status(task.id).headers) for task in client.tasks()}
+            found = {
+                task.name: without_mark(client.status(task.id).headers) for task in client.tasks()
+            }
     assert found == {"a": {"traceparent": FOREIGN}, "b": {"traceparent": OWN}, "c": {}}
 
 
@@ -65,4 +68,4 @@ def test_grpc_takes_it_from_the_metadata(tmp_path: Path) -> None:
         request = pb.SubmitTaskRequest(queue="a", name="one")
         task_id = stub.SubmitTask(request, metadata=metadata, timeout=20).task_id
         with taskq.Client(node.url) as client:
-            assert dict(client.status(task_id).headers) == {"traceparent": FOREIGN}
+            assert without_mark(client.status(task_id).headers) == {"traceparent": FOREIGN}

@@ -171,15 +171,13 @@ def test_a_submit_hook_does_not_cost_a_call_the_keys_of_its_decorator():
     assert (spec.unique, spec.lane) == (own.unique, "1")
 
 
-@pytest.mark.parametrize("unique", ["to", True])
-def test_a_default_that_is_not_in_the_source_is_withheld(unique):
-    secret = "hunter" * 2
-
-    def mail(to: str = "everybody", token: str = secret): ...
+@pytest.mark.parametrize(("unique", "is_published"), [(None, False), ("to", False), (True, True)])
+def test_a_string_default_is_published_only_if_a_key_needs_it(unique, is_published):
+    def mail(to: str = "everybody", token: str = "hunter2"): ...
 
     task = (app := taskq.App()).task(name="f", unique=unique)(mail)
-    assert secret not in repr(published(app))
-    assert called(task, {"token": secret}).unique == task.spec().unique
+    assert ("hunter2" in repr(published(app))) is is_published
+    assert called(task, {}).unique == task.spec().unique
 
 
 def test_an_argument_with_a_long_default_must_be_passed():

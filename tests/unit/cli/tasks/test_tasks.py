@@ -9,6 +9,7 @@ import pytest
 
 from taskq.cli.terminal.quantity import size_text
 from taskq.client import Client
+from taskq.client.submitting.marks import without_mark
 from taskq.client.submitting.options import PRIORITIES
 from taskq.client.views import (
     TaskStatus,
@@ -47,7 +48,7 @@ def test_submit_passes_on_what_was_said(broker: Broker, client: Client, taskq: A
     assert (task.queue, task.name, task.payload) == ("mails", "send", b'{"args": ["ann"]}')
     assert (task.priority, task.max_retries) == (PRIORITIES["high"], 0)
     assert task.due_at == NOW + timedelta(minutes=5)
-    assert task.headers == {"content-type": "application/json", "trace": "a=b"}
+    assert without_mark(task.headers) == {"content-type": "application/json", "trace": "a=b"}
     short = submitted(client, taskq("submit", "other", "--ttl", "1m"))
     broker.advance(300)
     assert client.status(short.id).state is TaskState.EXPIRED

@@ -5,6 +5,8 @@ import pytest
 
 from cluster.gateway.grpc import schema
 from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
+from taskq.client.submitting.carriers import tasks_in, with_tasks
+from taskq.client.submitting.marks import without_mark
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.fields import kinds_of
 from taskq.protocol.revive import revive
@@ -26,7 +28,13 @@ def test_a_command_comes_back_as_it_went(row: object) -> None:
     message = class_of(schema.name_of(row.shape)).FromString(
         message_of(command).SerializeToString()
     )
-    assert packed(command_of(row.shape, message)) == packed(command)
+    read = command_of(row.shape, message)
+    # A task that sets an option to its default is marked until it gets its function's options.
+    if tasks := tasks_in(read):
+        read = with_tasks(
+            read, [task._replace(headers=without_mark(task.headers)) for task in tasks]
+        )
+    assert packed(read) == packed(command)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
