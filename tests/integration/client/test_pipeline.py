@@ -197,7 +197,7 @@ def test_a_full_queue_after_a_lost_answer_does_not_stop_the_pipeline(client, nod
             client.submit("q", name="mail").status()
         submit_all(client, 1)
 
-    node.script = lambda _: Drop(carried_out=False) if len(node.received) == 1 else None
+    node.script = lambda _: Drop(carried_out=False) if node.count(c.SubmitTasks) == 1 else None
     refuse_mails(node)
     with pytest.raises(taskq.PipelineFailed):
         in_pipeline(client, body)
@@ -264,7 +264,7 @@ def test_other_calls_do_not_overtake(client, node):
 def test_the_time_out_of_result_includes_the_wait_for_the_submit(node):
     release = hold_batches(node)
     with taskq.App(node.url) as app, app.pipeline(), ThreadPoolExecutor(1) as other:
-        handle = app.submit("work")
+        handle = app.task(name="work")(lambda: None).submit()
         for wait in (
             lambda: handle.result(0.01),
             lambda: app.handle(handle.id).result(0.01),
