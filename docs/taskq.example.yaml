@@ -24,18 +24,19 @@ broker:
   # Idle time after which a connection is closed. Pings count as activity. Allowed: a number
   # from 1 to 86400 (seconds).
   #connection_timeout_secs: 30
-  # Maximum number of waiting tasks (ready, scheduled or retrying), without those that count
-  # against delayed_max. Further submits are refused with QUEUE_FULL. Allowed: an integer
-  # from 1 to 1000000000.
+  # Maximum number of waiting tasks (ready, scheduled or retrying) in each queue, without
+  # those that count against delayed_max. Further submits are refused with QUEUE_FULL.
+  # Allowed: an integer from 1 to 1000000000.
   #queue_depth_threshold: 100000
-  # Maximum number of tasks that were scheduled more than 30 minutes ahead. Further submits
-  # of such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold. Allowed:
-  # an integer from 1 to 1000000000.
+  # Maximum number of tasks in each queue that were scheduled more than 30 minutes ahead.
+  # Further submits of such tasks are refused with QUEUE_FULL. Defaults to
+  # queue_depth_threshold. Allowed: an integer from 1 to 1000000000.
   #delayed_max:
-  # Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL. The
-  # tasks that count against delayed_max have a separate limit of the same size. Allowed: a
-  # size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
-  #queue_bytes_threshold: 1GiB
+  # A ceiling for the size of a queue's waiting tasks, plus the dead letters of the
+  # submitted function. Further submits are refused with QUEUE_FULL. The leader derives this
+  # limit from the free disk space. At feature level 6, it is 1GiB by default, for all
+  # queues together. Allowed: a size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  #queue_bytes_threshold:
   # Maximum number of workflows that are suspended or about to resume. They do not count as
   # waiting tasks. Further submits of workflows are refused with QUEUE_FULL. Allowed: an
   # integer from 1 to 1000000000.
@@ -87,10 +88,10 @@ persistence:
   #retention_max_bytes: 1GiB
   # How long dead letters are kept. Allowed: a number from 0 to 3650 (days).
   #dead_letter_retention_days: 30
-  # Maximum total size of dead letters. The oldest are deleted first, after a warning. Those
-  # above 1MiB have a separate limit of the same size. Allowed: a size from 0 to 1024TiB,
-  # such as 1048576 or 1MiB.
-  #dead_letter_max_bytes: 1GiB
+  # If set, the oldest dead letters are deleted above this total size, after a warning.
+  # Those above 1MiB have a separate limit of the same size. At feature level 6, it is 1GiB
+  # by default. Allowed: a size from 0 to 1024TiB, such as 1048576 or 1MiB.
+  #dead_letter_max_bytes:
   # Minimum time for which the id of a finished task is recognised as a duplicate. Allowed:
   # a number from 0 to 315360000 (seconds).
   #dedup_window_secs: 600
