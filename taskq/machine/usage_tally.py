@@ -28,6 +28,11 @@ class UsageTally:
         self._dead_sizes: Counter[int] = Counter()
         self._groups_with_parts: set[int] = set()  # those with steps or output
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether the state says that all of its tasks are counted."""
+        return self._counted_to is None
+
     def take(self, key: bytes, record: bytes) -> None:
         """Processes a record of the family `keys.USAGE`."""
         if key == keys.USAGE:
@@ -74,7 +79,7 @@ class UsageTally:
             balance < 0 or (balance > 0 and group not in self._groups_with_parts)
             for group, balance in self._dead_sizes.items()
         )
-        is_total_wrong = self._counted_to is None and self._dead_sizes.total() != parts_size
+        is_total_wrong = self.is_complete and self._dead_sizes.total() != parts_size
         if is_group_wrong or is_total_wrong:
             yield "the dead bytes by task name do not match its tasks"
 

@@ -26,6 +26,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 REWORDED = {
     # In the release, a submit by gRPC did not get the retries of its function.
     "TASK_STATE_COMPLETED Hello, Ann 3": "TASK_STATE_COMPLETED Hello, Ann 10",
+    # In the release, a total timeout discarded the task.
+    'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskCancelled': (
+        'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskFailed'
+    ),
     # The tutorial is played from after its installation.
     "pip install --quiet 'taskq": "pip install --quiet --find-links . 'taskq",
     # The release reported success for a batch with a refused task, and for a refused row.

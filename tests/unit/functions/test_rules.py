@@ -51,7 +51,8 @@ def test_a_retry_after_a_time_counts_as_nothing() -> None:
 def test_the_rules_of_a_task() -> None:
     app = App()
     task = app.task(retry_on=[OSError], give_up_on=FileNotFoundError)(lambda: None)
-    assert app.worker_rules(task.name)._replace(types=NETWORK.types) == NETWORK
+    rules = app.worker_rules(task.name)
+    assert rules == NETWORK._replace(types=rules.types, queue="default")
     with pytest.raises(TypeError, match="retry_on: must be exception classes, not 'OSError'"):
         app.task(retry_on="OSError")(print)  # type: ignore[call-overload]
     assert taskq.Retry.__module__ == "taskq"

@@ -39,7 +39,9 @@ class Memory:
         self.hung_up = False
         engine = Engine(WALL_MS, {}, lambda wanted: self.session.cancel(*wanted[:2]))
         self.engine = engine
-        self.session = MemorySession(engine, self._read, self._hang_up, lambda secs, act: None)
+        self.session = MemorySession(
+            engine, lambda query: None, self._read, self._hang_up, lambda secs, act: None
+        )
         if greet:
             self.session.receive(self.connection.greet("test", None))
 
