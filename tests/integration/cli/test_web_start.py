@@ -61,7 +61,9 @@ def server(tmp_path, monkeypatch):
         yield Server(cleanup)
 
 
-@pytest.mark.parametrize("name", [None, "my site.sock", f"@site-{os.getpid()}"])
+@pytest.mark.parametrize(
+    "name", [None, "my site.sock", f"@site-{os.getpid()}"], ids=["port", "file", "abstract"]
+)
 def test_a_server_must_accept_a_connection_and_then_keep_listening(server, name):
     address = server.listen(name)
     check = server.check("serve", {address})
