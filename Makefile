@@ -45,10 +45,11 @@ $(READY): $(SET_UP_FROM)
 	@PYTHON="$(PYTHON)" sh .ci/setup
 
 # It has no wheels, so only the tests that need it wait for the compiler. Not from pip's cache: what
-# lies there may be linked to another build of Python.
+# lies there may be linked to another build of Python. In one thread: with several, its build script
+# sometimes fails to start a compiler.
 $(BIN)/uwsgi: $(READY)
 	@echo "Set-up: compiling uWSGI for the tests of web servers ..."
-	@$(BIN)/python -m pip install --quiet --no-input --no-cache-dir --constraint constraints.txt uwsgi && touch $@ || \
+	@CPUCOUNT=1 $(BIN)/python -m pip install --quiet --no-input --no-cache-dir --constraint constraints.txt uwsgi && touch $@ || \
 		echo "Set-up: uWSGI was not installed, so its tests will fail. It needs a C compiler and the headers of Python."
 
 .PHONY: help
