@@ -16,7 +16,12 @@ pytestmark = pytest.mark.slow
 
 Interface = dict[str, dict[str, list[str]]]
 # Patterns of differences that are intended, each with the reason.
-ALLOWED: dict[str, str] = {}
+ALLOWED = {
+    r"setting broker\.queue_bytes_threshold no longer: defaults to `1GiB`": "It follows the disks.",
+    r"setting persistence\.dead_letter_max_bytes no longer: defaults to `1GiB`": (
+        "Dead letters are not deleted for their size."
+    ),
+}
 # The user manual, without the pages for contributors.
 MANUAL = (
     "README.md",

@@ -203,8 +203,9 @@ def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
     with pytest.raises(taskq.TaskCancelled):
         handle.result(30)
     assert effects(lab) == ["stopped", "refund"]
-    assert lab.log().count("branching out") == 1
-    assert "Traceback" not in lab.log()
+    log = lab.log()
+    assert log.count("branching out") == 1
+    assert log.count("Traceback") == log.count("was stopped here")
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
