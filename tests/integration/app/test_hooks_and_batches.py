@@ -127,7 +127,8 @@ def test_hooks_around_every_way_to_submit(broker: Broker) -> None:
         handles = [task.submit("a"), asyncio.run(task.submit_async("a"))]
         for handle in (*handles, *app.submit_many([task.spec("a")])):
             status = app.client.status(handle.id)
-            assert (status.queue, status.headers) == ("f", {"own": "1", "first": "a"})
+            assert status.queue == "f"
+            assert status.headers == {"own": "1", "first": "a", "taskq-given": ""}
         with pytest.raises(TypeError, match=r"a function of \(run, error\)"):
             app.on_failure(lambda error: None)
 

@@ -83,7 +83,7 @@ def test_a_batch_with_a_refused_task_is_an_error_with_all_answers(ask: Door) -> 
         ({"lane": "a", "lane_rate": "soon"}, "lane_rate: 'soon' is not a rate"),
         ({"until_end": True}, "until_end: requires lane or limits"),
         ({"total_timeout": 0}, "total_timeout: must be"),
-        ({"unique": ""}, "unique: must be a string"),
+        ({"unique": 7}, "unique: must be a string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),
         ({"delay": 10**400}, "delay: must be a number of seconds"),
     ],
@@ -131,7 +131,7 @@ def test_a_task_keeps_its_slot_until_it_ends(ask: Door) -> None:
 
 def test_a_total_timeout_ends_a_task(ask: Door) -> None:
     task_id = ask("POST queues/overdue/tasks", 201, total_timeout=0.05)["task_id"]
-    until(lambda: ask(f"GET tasks/{task_id}")["state"] == "cancelled")
+    until(lambda: ask(f"GET tasks/{task_id}")["state"] == "dead")
     assert ask(f"GET tasks/{task_id}")["reason"] == "total_timeout of 50 ms ran out"
     assert ask(f"GET tasks/{task_id}/details")["terms"] == {"total_timeout": 0.05}
 
