@@ -19,6 +19,7 @@ from chaos.live.actors import until_answered
 from chaos.live.readout import leave_out
 from taskq import AsyncClient, RequestRefused, TaskSpec
 from taskq.client.identifier import new_task_id
+from taskq.client.submission import set_passed
 from taskq.commands import ClaimTask, DeregisterWorker, ListTasks, RegisterWorker, TaskResult
 from taskq.messages.maps import AddToKey, SetKey
 from taskq.messages.schedules import DUE_HEADER
@@ -118,8 +119,9 @@ class FeatureLoad:
             name = self._random.choice(list(KINDS))
             for _ in range(BURST_COUNT):
                 payload = b"%d" % len(self._submits)
-                options = {"name": name, "task_id": new_task_id(), **KINDS[name]}
-                handle = await until_answered(partial(client.submit, QUEUE, payload, **options))
+                spec = TaskSpec(QUEUE, payload, name=name, task_id=new_task_id(), **KINDS[name])
+                set_passed(spec, None)  # No lookup: an upgrade may begin below the catalogue.
+                handle = await until_answered(partial(client.submit_spec, spec))
                 self._submits.append(_Submit(name, payload, handle.id.bytes))
                 self.seen[f"{name} joined" if handle.joined else name] += 1
             await self._send(AddToKey(QUEUE, "count", 1, change_id=new_task_id()))
