@@ -119,7 +119,8 @@ class FeatureLoad:
             name = self._random.choice(list(KINDS))
             for _ in range(BURST_COUNT):
                 payload = b"%d" % len(self._submits)
-                spec = TaskSpec(QUEUE, payload, name=name, task_id=new_task_id(), **KINDS[name])
+                options = {"task_id": new_task_id(), **KINDS[name]}
+                spec = TaskSpec(queue=QUEUE, payload=payload, name=name, **options)
                 set_passed(spec, None)  # No lookup: an upgrade may begin below the catalogue.
                 handle = await until_answered(partial(client.submit_spec, spec))
                 self._submits.append(_Submit(name, payload, handle.id.bytes))

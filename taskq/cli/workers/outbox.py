@@ -128,7 +128,8 @@ def relay_command(
         stuck_states = (RowState.WAITING, RowState.REFUSED)
         stuck_count = sum(relay.census[state].rows for relay in relays for state in stuck_states)
         if stuck_count:
-            note(f"{counted(stuck_count, 'row')} could not be sent. See `taskq outbox list`.")
+            rows = counted(stuck_count, "row")
+            note(f"{rows} could not be sent. See `taskq outbox list DATABASE`.")
             raise click.exceptions.Exit(exits.FAILED)
 
 
