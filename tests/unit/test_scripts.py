@@ -165,6 +165,13 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     twins.do(commands.CancelTask(kept[0]))
     twins.wait(1)
     twins.do(ActOnIds("redrive", kept))
+    # Only a total timeout or a restore makes a dead letter of a scheduled or retrying task.
+    twins = Twins()
+    twins.fill(2, total_timeout_ms=10, backoff_ms=1_000)
+    postponed, failed = twins.claim()
+    twins.do(commands.Nack(postponed.task_id, postponed.token, delay_ms=1_000))
+    twins.do(commands.TaskResult(failed.task_id, failed.token, ok=False, retry=True))
+    twins.wait(10)
     legal = {(origin, to) for origin, targets in MOVES.items() for to in targets}
     assert seen.moves == legal
     every = {(origin, to.value) for origin in MOVES for to in TaskState}

@@ -128,8 +128,7 @@ def relay_command(
         stuck_states = (RowState.WAITING, RowState.REFUSED)
         stuck_count = sum(relay.census[state].rows for relay in relays for state in stuck_states)
         if stuck_count:
-            rows = counted(stuck_count, "row")
-            note(f"{rows} could not be sent. See `taskq outbox list DATABASE`.")
+            note(f"{counted(stuck_count, 'row')} could not be sent. See `taskq outbox list`.")
             raise click.exceptions.Exit(exits.FAILED)
 
 

@@ -25,6 +25,7 @@ MENTIONS = {
     ("actions.py", f"dead {VALUE}"),
     ("groups.py", "keys create"),
     ("options.py", "status"),
+    ("outbox.py", "outbox list"),
     ("process.py", VALUE),
     ("reference.py", "submit"),
     ("database.py", "outbox schema"),
