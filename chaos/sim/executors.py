@@ -63,7 +63,8 @@ class Executor:
         """As `concurrent.futures` has it: nothing is under way afterwards. Time stands still."""
         if cancel_futures:
             self._waiting.clear()
-        while wait and (self._running is not None or self._waiting):
+        # The garbage collector may call this for a node that was killed while it was paused.
+        while wait and not self._dead and (self._running is not None or self._waiting):
             if self._event is not None:
                 self._event.cancel()
             if self._running is None:

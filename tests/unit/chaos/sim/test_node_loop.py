@@ -178,3 +178,12 @@ def test_work_in_which_the_power_fails_tells_nobody() -> None:
     rig.executor.carry_out(interrupted, lambda *outcome: heard.append(outcome))
     rig.world.run_until(2.0)
     assert heard == []
+
+
+def test_an_executor_that_was_killed_while_paused_shuts_down_without_running_its_job():
+    executor = Rig().executor
+    job = executor.submit(lambda: "written")
+    executor.pause()
+    executor.kill()
+    executor.shutdown()
+    assert not job.done()
