@@ -66,7 +66,11 @@ def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
 
 def _count_delayed(state: State, task: Task, size: int) -> None:
     """Updates a task's share of the delayed counts. A `size` of 0 means that it is not delayed."""
-    change = (1 if size else 0) - (1 if task.delayed_size else 0)
+    change = 0
+    if task.delayed_size:
+        change -= 1
+    if size:
+        change += 1
     state.counters.delayed += change
     if change and state.usage.covers(task.id):
         queue = state.queues.of(task)
