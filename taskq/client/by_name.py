@@ -41,8 +41,6 @@ async def complete_each(
         results = await on_loop(core, lambda _: lookups.find(channel.send, names, limit), limit)
         # Leave time for a reply, or the submit's outcome would be unknown.
         seconds = max(seconds - (time.monotonic() - began), min(seconds, LAST_ATTEMPT_SECONDS))
-    if all(found.is_foreign for found in results.values()):
-        return tasks, seconds
     return list(completed(tasks, passed, results)), seconds
 
 

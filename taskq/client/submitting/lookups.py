@@ -1,15 +1,7 @@
 """Looks up the functions of tasks that are submitted by name, and gives the tasks their options.
 
-Every interface does this when it sends a task, and not when it builds one. A lookup has one of
-three results:
-
-    the function is                the task is      the result is cached
-    published                      completed        for `CACHE_SECS`
-    not published                  marked           for `MISS_SECS`
-    run, but never published       sent unchanged   for `CACHE_SECS`
-
-The last row is for workers in other languages. They have no use for the mark, which would slow
-down their batches by a quarter. `marks.py` explains the terms.
+Every interface does this when it sends a task, and not when it builds one. If the function is
+published, the task is completed. Otherwise it is marked. `marks.py` explains these terms.
 """
 
 import asyncio
@@ -28,22 +20,16 @@ from taskq.client.submitting.marks import (
     marked,
     without_mark,
 )
-from taskq.commands import ListTasks
 from taskq.errors import ErrorCode, InvalidRequest, RequestRefused, TaskqError
-from taskq.limits import BATCH_COUNT_MAX
-from taskq.messages.catalogue import Function, GetFunction, ListFunctions
+from taskq.messages.catalogue import Function, GetFunction
 from taskq.messages.flow import Submit
 from taskq.messages.steps import GRAPH_NAME
-from taskq.results import TaskState
 
 # After a deploy, callers use the old options for this long.
 CACHE_SECS = 10.0
 # A task is still marked this long after its function was published. A lookup takes about a
 # millisecond, so a caller that submits without a pause spends a hundredth of its time on lookups.
 MISS_SECS = 0.1
-# A Python worker publishes as soon as it has started. So if a name is still unpublished this long
-# after one of its tasks has completed, its workers do not publish.
-PUBLISHING_SECS = 5.0
 # The number of names at which the cache is emptied.
 _NAME_COUNT_MAX = 10_000
 # The number of lookups that one batch has in progress.
@@ -69,8 +55,6 @@ class Found(NamedTuple):
     until: float
     # None if the function is not published, or if this caller cannot read it.
     definition: Definition | None = None
-    # Whether the function's workers do not publish.
-    is_foreign: bool = False
     # Why the lookup has failed. Such a result is not cached.
     error: TaskqError | None = None
 
@@ -78,11 +62,9 @@ class Found(NamedTuple):
         """Returns the task to send. Raises InvalidRequest, or the error of the lookup."""
         if self.error is not None:
             raise self.error.with_traceback(None)
-        if self.definition is None and not self.is_foreign:
+        if self.definition is None:
             return marked(task, passed)
         unmarked = task._replace(headers=without_mark(task.headers)) if is_marked(task) else task
-        if self.definition is None:
-            return unmarked
         return self.definition.complete(unmarked, given_options(task, passed))
 
 
@@ -97,7 +79,6 @@ class Lookups:
         self._found: dict[Name, Found] = {}
         # For each lookup in progress, a future that is done when the lookup has ended.
         self._in_progress: dict[Name, asyncio.Future[None]] = {}
-        self._may_list_tasks = True
 
     def cached(self, name: Name) -> Found | None:
         """Returns the result of an earlier lookup, unless it has expired."""
@@ -146,7 +127,7 @@ class Lookups:
         ended = loop.create_future()
         self._in_progress[name] = ended
         try:
-            found = await self._look_up(lambda query: ask(query, _time_left(deadline)), *name)
+            found = await _look_up(ask, *name, _time_left(deadline))
         except TaskqError as error:
             return Found(until=0.0, error=error)
         finally:
@@ -158,42 +139,20 @@ class Lookups:
         self._found[name] = found
         return found
 
-    async def _look_up(self, ask: Callable[[Any], Awaitable[Any]], queue: str, name: str) -> Found:
-        if name == GRAPH_NAME:
-            # The mark tells the graph's worker that the parts are submitted by name.
-            return Found(time.monotonic() + CACHE_SECS)
-        try:
-            definition = Lookups.parse(await ask(GetFunction(queue, name)))
-        except RequestRefused as error:
-            if error.code in _UNREADABLE:
-                return Found(time.monotonic() + CACHE_SECS)
-            if error.code != ErrorCode.NOT_FOUND:
-                raise
-        else:
-            return Found(time.monotonic() + CACHE_SECS, definition)
-        if not await self._has_run_unpublished(ask, queue, name):
-            return Found(time.monotonic() + MISS_SECS)
-        # A function is published only for its own queue. If it is submitted to another, its worker
-        # still needs the mark.
-        page = await ask(ListFunctions(limit=BATCH_COUNT_MAX, names_only=True, stale=True))
-        may_be_elsewhere = page.after or any(function.name == name for function in page.functions)
-        return Found(time.monotonic() + CACHE_SECS, is_foreign=not may_be_elsewhere)
 
-    async def _has_run_unpublished(
-        self, ask: Callable[[Any], Awaitable[Any]], queue: str, name: str
-    ) -> bool:
-        """Returns whether a task of this name has completed at least `PUBLISHING_SECS` ago."""
-        if not self._may_list_tasks:
-            return False
-        try:
-            page = await ask(ListTasks(queue, TaskState.COMPLETED, limit=1, stale=True, name=name))
-        except RequestRefused as error:
-            if error.code != ErrorCode.PERMISSION_DENIED:
-                raise
-            self._may_list_tasks = False  # The key has the role of a worker.
-            return False
-        latest_wall_ms = (time.time() - PUBLISHING_SECS) * 1000
-        return any(task.ended_wall_ms <= latest_wall_ms for task in page.tasks)
+async def _look_up(ask: Ask, queue: str, name: str, secs: float) -> Found:
+    if name == GRAPH_NAME:
+        # The mark tells the graph's worker that the parts are submitted by name.
+        return Found(time.monotonic() + CACHE_SECS)
+    try:
+        definition = Lookups.parse(await ask(GetFunction(queue, name), secs))
+    except RequestRefused as error:
+        if error.code == ErrorCode.NOT_FOUND:
+            return Found(time.monotonic() + MISS_SECS)
+        if error.code in _UNREADABLE:
+            return Found(time.monotonic() + CACHE_SECS)
+        raise
+    return Found(time.monotonic() + CACHE_SECS, definition)
 
 
 # With these errors, the task is marked. If the submit has the same problem, the cluster refuses it.
@@ -245,8 +204,6 @@ def prepared(channel: Channel, task: Submit, passed: Passed) -> Submit:
     if passed is None or not task.name:
         return task
     found = lookups_of(channel).cached((task.queue, task.name))
-    if found is not None and found.is_foreign:
-        return task
     try:
         return marked(task, passed) if found is None else found.apply(task, passed)
     except InvalidRequest:

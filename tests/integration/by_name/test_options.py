@@ -4,8 +4,7 @@ import asyncio
 import base64
 import copy
 import dataclasses
-import time
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, timedelta
 
 import pytest
 
@@ -13,10 +12,9 @@ import taskq
 from taskq import TaskSpec
 from taskq.client.submitting import lookups
 from taskq.client.submitting.marks import MARK_HEADER
-from taskq.commands import ListTasks, SubmitTask
+from taskq.commands import SubmitTask
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import Enqueue
-from taskq.testing import Broker
 
 KEY = base64.urlsafe_b64encode(bytes(range(32))).decode()
 ALL_OPTIONS = {
@@ -187,7 +185,6 @@ class Clock:
 
     def __init__(self):
         self.now = 0.0
-        self.time = time.time
 
     def monotonic(self):
         return self.now
@@ -225,46 +222,12 @@ def test_a_missing_function_is_cached_only_briefly(broker, billing, shop, clock,
     assert shop.submit("charge").status().max_retries == 1
 
 
-def complete_one(client, queue):
-    """Submits and completes a task named "resize", as a worker in another language would."""
-    client.submit(queue, name="resize")
+def test_a_task_is_marked_although_a_worker_that_does_not_publish_has_run_its_name(broker, clock):
+    client = broker.client()
+    client.submit("images", name="resize")
     session = client.worker()
-    (task,) = session.claim([queue])
+    (task,) = session.claim(["images"])
     session.complete(task, b"")
+    clock.now += lookups.CACHE_SECS
 
-
-def test_the_tasks_of_workers_that_never_publish_are_not_marked(clock, requests):
-    with Broker(start=datetime.now(UTC) - timedelta(minutes=1)) as broker:
-        client = broker.client()
-        complete_one(client, "images")
-        clock.now += lookups.MISS_SECS
-        requests.clear()
-
-        for _ in range(5):
-            handle = client.submit("images", name="resize")
-            clock.now += 1
-
-        assert handle.status().headers == {}
-        assert lookup_count(requests) == 1
-        assert sum(type(request) is ListTasks for request in requests) == 1
-
-
-def test_tasks_are_still_marked_while_a_new_worker_may_be_about_to_publish(clock):
-    with Broker(start=datetime.now(UTC) + timedelta(hours=1)) as broker:
-        client = broker.client()
-        complete_one(client, "images")
-        clock.now += lookups.MISS_SECS
-
-        assert MARK_HEADER in client.submit("images", name="resize").status().headers
-
-
-def test_tasks_are_still_marked_if_their_function_is_published_for_another_queue(clock):
-    with Broker(start=datetime.now(UTC) - timedelta(minutes=1)) as broker:
-        with taskq.App(broker.url, queue="images") as app:
-            app.task(name="resize")(lambda: None)
-            app.sync_schedules(force=True)
-        client = broker.client()
-        complete_one(client, "bulk")
-        clock.now += lookups.MISS_SECS
-
-        assert MARK_HEADER in client.submit("bulk", name="resize").status().headers
+    assert MARK_HEADER in client.submit("images", name="resize").status().headers
