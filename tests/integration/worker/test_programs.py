@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -159,6 +160,32 @@ async def test_the_timeout_of_a_step_spares_the_programs_of_a_concurrent_step(
     handle = await submit(app, "converts_beside_step", str(tmp_path))
     assert await handle.result(timeout=40) == 0
     assert not is_alive(await pid_in(tmp_path / "program"))
+
+
+# Like the first process of a container, this program adopts the orphans of its own session. Its
+# children have only process groups of their own, like the pool processes of `--preload`.
+ADOPTER = """
+import ctypes, subprocess, sys
+PR_SET_CHILD_SUBREAPER = 36
+ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
+run = "orphan=$(sleep 50 >&- & echo $!); echo $$ $orphan; exec sleep 50"
+with subprocess.Popen(["sh", "-c", run], process_group=0) as leader:
+    with subprocess.Popen(["sleep", "50"], process_group=0) as neighbour:
+        print(neighbour.pid, file=sys.stderr, flush=True)
+        sys.stdin.read()
+        neighbour.kill()
+    leader.kill()
+"""
+
+
+def test_an_orphan_ends_with_its_run_although_the_worker_has_adopted_it() -> None:
+    pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", ADOPTER], start_new_session=True, **pipes) as init:
+        leader, orphan = map(int, init.stdout.readline().split())
+        neighbour = int(init.stderr.readline())
+        run_programs.kill_programs(leader, "mark", run_programs.Origin())
+        assert not is_alive(orphan)
+        assert is_alive(neighbour)
 
 
 def test_ps_lists_a_process_no_earlier_than_it_has_started(monkeypatch: pytest.MonkeyPatch) -> None:

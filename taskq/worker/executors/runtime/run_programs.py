@@ -155,7 +155,13 @@ def _programs_of_run(
 ) -> list[_Process]:
     """Selects a run's programs from `processes`, in which parents come before their children."""
     session = next((process.session for process in processes if process.pid == leader), None)
-    members = {process.pid: process for process in processes if process.session == session}
+    # An ancestor of the pool process may adopt orphans, as the first process of a container does.
+    ancestors = _ancestors(processes, leader)
+    members = {
+        process.pid: process
+        for process in processes
+        if process.session == session and process.pid not in ancestors
+    }
     programs: dict[int, _Process] = {}
     for pid, process in members.items():
         if pid == leader or process.started <= origin.since:
@@ -168,6 +174,16 @@ def _programs_of_run(
         if is_own:
             programs[pid] = process
     return list(programs.values())
+
+
+def _ancestors(processes: list[_Process], pid: int) -> set[int]:
+    """Returns the ids of a process's parent, of that one's parent, and so on."""
+    parents = {process.pid: process.parent for process in processes}
+    ancestors = set()
+    while pid in parents:
+        pid = parents.pop(pid)
+        ancestors.add(pid)
+    return ancestors
 
 
 def _delegated() -> list[int]:
