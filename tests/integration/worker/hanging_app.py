@@ -44,6 +44,11 @@ def blocks(folder: str, password: str = "") -> None:
     wait_for_database(folder)
 
 
+@app.task(name="blocks_once", max_retries=0)
+def blocks_once(folder: str) -> None:
+    wait_for_database(folder)
+
+
 @app.task(name="blocks_loop")
 async def blocks_loop(folder: str) -> None:
     wait_for_database(folder)

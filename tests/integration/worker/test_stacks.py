@@ -134,6 +134,16 @@ async def test_a_hanging_task_with_at_most_once_is_not_retried(
     assert HANG in await error_of_first_attempt(handle)
 
 
+async def test_a_marked_task_that_hangs_has_only_the_retries_of_its_function(
+    app: taskq.App, work: Any, tmp_path: Path
+) -> None:
+    handle = await app.by_name("blocks_once").options(timeout=2).submit_async(str(tmp_path))
+    await work(APP, executor="thread")
+    await until_async((tmp_path / "begun").exists)
+    assert HANG in await error_of_first_attempt(handle)
+    assert (await handle.status()).state is TaskState.DEAD
+
+
 async def test_a_blocked_loop_with_retries_left_is_logged_and_left_to_the_cluster(
     app: taskq.App, work: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
