@@ -32,7 +32,7 @@ from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
 from taskq.messages.actions import SkipReason
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
-from taskq.text.error_text import any_message, cause_of
+from taskq.text.error_text import any_message, cause_of, decisive_error
 
 
 @click.group("dead", cls=CommandGroup)
@@ -98,7 +98,7 @@ def _show_rows(tasks: list[TaskStatus]) -> None:
             task.attempt,
             moment_text(task.ended_at),
             age_text(task.ended_at),
-            (first_line(task.error) or task.reason),
+            decisive_error(task.reason, first_line(task.error)),
         )
         for task in tasks
     ]

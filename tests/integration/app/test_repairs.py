@@ -32,3 +32,15 @@ def test_run_now_with_an_id_moves_a_task_ahead_of_a_backlog(broker):
         assert "moved ahead" in result.stdout
         (first,) = client.worker().claim(["exports"])
     assert first.payload == b"urgent"
+
+
+def test_the_rows_of_dead_letters_name_a_total_timeout_as_the_reason(broker):
+    with taskq.Client(broker.url) as client:
+        client.submit("exports", total_timeout=5, backoff=60)
+        session = client.worker()
+        (task,) = session.claim(["exports"])
+        session.fail(task, "ConnectionError: 503")
+        broker.advance(5)
+    result = CliRunner(env={"TASKQ_URL": broker.url, "COLUMNS": None}).invoke(cli, ["dead", "list"])
+    assert "total_timeout" in result.stdout
+    assert "ConnectionError: 503" in result.stdout
