@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from taskq.app.given_options import MADE_OF_ARGUMENTS, GivenOptions
 from taskq.catalogue.function import MustBeGiven, read_function
-from taskq.client.submitting.lookups import Lookups
+from taskq.client.submitting.lookups import Completed, Lookups
 from taskq.client.submitting.marks import IMPLIED_KEY, OPTION_OF_FIELD
 from taskq.client.submitting.options import OPTION_OF_TERM, OPTIONS, options_in
 from taskq.errors import ErrorCode, InvalidRequest
@@ -55,30 +55,29 @@ class Completion:
         self._function = read_function(_lenient(function))
         self._plan = lru_cache(_PLAN_COUNT_MAX)(self._new_plan)
 
-    def complete(self, task: Submit, given: frozenset[str]) -> Submit:
+    def complete(self, task: Submit, given: frozenset[str]) -> Completed:
         """Returns the task with the function's options, except those in `given`.
 
         Raises InvalidRequest if a unique key or a lane cannot be computed, or if the options
         conflict.
         """
         if not (self._function.options or self._function.by_function):
-            return task
+            return Completed(task)
+        terms = tuple(item for item in _terms_of(task).items() if item[0] in OPTION_OF_TERM)
         try:
-            return _merged(task, self._template(task, given), given)
+            plan = self._plan(given, terms, HIDE_ARGS_HEADER in task.headers)
+            template = plan.template or self._template(task, plan.settings)
+            return Completed(_merged(task, template, given), uses_payload=plan.template is None)
         except MustBeGiven as error:
             if UNDO_HEADER in task.headers:  # A stored undo cannot be corrected, and must run.
-                return self.complete(task, given.union(error.options))
+                return self.complete(task, given.union(error.options))._replace(uses_payload=True)
             problem = f"{error}. Pass a value, or an empty one to do without"
         except (TypeError, ValueError, RecursionError) as error:
             problem = str(error).removeprefix(f"{task.name}: ")
         raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"{task.name}: {problem}")
 
-    def _template(self, task: Submit, given: frozenset[str]) -> Submit:
-        """Returns a task that has the terms and the function's options, but not the content."""
-        terms = tuple(item for item in _terms_of(task).items() if item[0] in OPTION_OF_TERM)
-        settings, template = self._plan(given, terms, HIDE_ARGS_HEADER in task.headers)
-        if template is not None:
-            return template
+    def _template(self, task: Submit, settings: GivenOptions) -> Submit:
+        """Returns a task without content, with the options that follow from `task`'s arguments."""
         named = self._arguments_of(task, settings)
         if named is None:
             reason = "it is made of arguments that cannot be read here"

@@ -49,7 +49,6 @@ from taskq.client.submission import (
 )
 from taskq.client.submitting.failures import converting_handles
 from taskq.client.submitting.keywords import takes
-from taskq.client.submitting.lookups import prepared
 from taskq.client.submitting.marks import Passed, passed_in
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
 from taskq.errors import ConnectionFailed, OutcomeUnknown
@@ -194,9 +193,7 @@ class Client:
             return _blocking_handle(self, handle)
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
-        if passed is not None and command.name:
-            command = prepared(self.core.channel, command, passed)
-        submit = pipeline.put(command, seconds, bool(retry_full))
+        submit = pipeline.put(command, passed, seconds, bool(retry_full))
         # `_read_ahead` records the order of the submits, so that their results can be prefetched.
         return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))
 

@@ -14,13 +14,14 @@ from weakref import WeakKeyDictionary
 from taskq.client.network.channel import Channel
 from taskq.client.submitting.carriers import tasks_in, with_tasks
 from taskq.client.submitting.marks import (
+    CONTENT_COUNT,
     Passed,
     given_options,
     is_marked,
     marked,
     without_mark,
 )
-from taskq.errors import ErrorCode, InvalidRequest, RequestRefused, TaskqError
+from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.messages.catalogue import Function, GetFunction
 from taskq.messages.flow import Submit
 from taskq.messages.steps import GRAPH_NAME
@@ -41,10 +42,18 @@ type Name = tuple[str, str]
 type Ask = Callable[[Any, float], Awaitable[Any]]
 
 
+class Completed(NamedTuple):
+    """A task that is ready to be sent."""
+
+    task: Submit
+    # Whether its options were computed from its arguments, as a unique key may be.
+    uses_payload: bool = False
+
+
 class Definition(Protocol):
     """The published options of a function."""
 
-    def complete(self, task: Submit, given: frozenset[str]) -> Submit:
+    def complete(self, task: Submit, given: frozenset[str]) -> Completed:
         """Returns an unmarked task with the options that are not `given`. Raises InvalidRequest."""
 
 
@@ -58,14 +67,37 @@ class Found(NamedTuple):
     # Why the lookup has failed. Such a result is not cached.
     error: TaskqError | None = None
 
-    def apply(self, task: Submit, passed: Collection[str]) -> Submit:
+    def apply(self, task: Submit, passed: Collection[str]) -> Completed:
         """Returns the task to send. Raises InvalidRequest, or the error of the lookup."""
         if self.error is not None:
             raise self.error.with_traceback(None)
         if self.definition is None:
-            return marked(task, passed)
+            return Completed(marked(task, passed))
         unmarked = task._replace(headers=without_mark(task.headers)) if is_marked(task) else task
         return self.definition.complete(unmarked, given_options(task, passed))
+
+
+class Completer:
+    """Completes a series of tasks, such as a batch.
+
+    Most tasks have the same options as the previous task of their function. They get a copy of that
+    task's result, which is several times faster than `Found.apply`.
+    """
+
+    def __init__(self) -> None:
+        # For each function: what the latest result depends on, and that result's type and options.
+        self._latest: dict[Name, tuple[object, type[Submit], tuple[Any, ...]]] = {}
+
+    def complete(self, task: Submit, passed: Collection[str], name: Name, found: Found) -> Submit:
+        """Returns the task to send, or raises as `found.apply` does. `name` is its function."""
+        inputs = (found, task[CONTENT_COUNT:], *passed)
+        latest = self._latest.get(name)
+        if latest is not None and latest[0] == inputs:
+            return tuple.__new__(latest[1], task[:CONTENT_COUNT] + latest[2])
+        result, uses_payload = found.apply(task, passed)
+        if not uses_payload:
+            self._latest[name] = (inputs, type(result), result[CONTENT_COUNT:])
+        return result
 
 
 class Lookups:
@@ -189,25 +221,16 @@ def completed(
     tasks: Sequence[Any], passed: Iterable[Passed], results: Mapping[Name, Found]
 ) -> Iterator[Any]:
     """Yields for each task the task to send, or an error. `results` is for `names_in` the tasks."""
+    complete = Completer().complete
     for task, options in zip(tasks, passed, strict=False):
         if options is None or isinstance(task, TaskqError) or not task.name:
             yield task
             continue
+        name = (task.queue, task.name)
         try:
-            yield results[task.queue, task.name].apply(task, options)
+            yield complete(task, options, name, results[name])
         except TaskqError as error:
             yield error
-
-
-def prepared(channel: Channel, task: Submit, passed: Passed) -> Submit:
-    """Completes a task if the cache allows that, and otherwise marks it. This never waits."""
-    if passed is None or not task.name:
-        return task
-    found = lookups_of(channel).cached((task.queue, task.name))
-    try:
-        return marked(task, passed) if found is None else found.apply(task, passed)
-    except InvalidRequest:
-        return marked(task, passed)  # `complete_marked` reports the error.
 
 
 async def complete_marked(

@@ -39,11 +39,11 @@ OPTION_OF_FIELD = {
 MARK_NAMES = frozenset({*options_of(TaskOptions), "hide_args", IMPLIED_KEY})
 # Schedules and undos leave space for two headers of taskq's own.
 _HEADER_COUNT_MAX = HEADER_COUNT_MAX - 2
-# A command begins with its id, queue, name and payload. These are the other fields of a submit that
-# gives no option, without and with its mark.
-_CONTENT_COUNT = 4
-_DEFAULT_FIELDS = SubmitTask(None, "")[_CONTENT_COUNT:]
-_MARKED_FIELDS = SubmitTask(None, "", headers={MARK_HEADER: ""})[_CONTENT_COUNT:]
+# A task begins with its id, queue, name and payload. Its other fields are its options.
+CONTENT_COUNT = 4
+# The options of a submit that gives none, without and with its mark.
+_DEFAULT_FIELDS = SubmitTask(None, "")[CONTENT_COUNT:]
+_MARKED_FIELDS = SubmitTask(None, "", headers={MARK_HEADER: ""})[CONTENT_COUNT:]
 
 # The names of the options that a submit by name has passed. It is None for a task that is not
 # submitted by name, and so has all its options.
@@ -76,8 +76,8 @@ def marked[Task: Markable](task: Task, passed: Passed) -> Task:
     name = task.task if isinstance(task, PutSchedule) else task.name
     if passed is None or not name:
         return task
-    if task[_CONTENT_COUNT:] == _DEFAULT_FIELDS and MARK_NAMES.isdisjoint(passed):
-        return tuple.__new__(type(task), task[:_CONTENT_COUNT] + _MARKED_FIELDS)  # The fast path.
+    if task[CONTENT_COUNT:] == _DEFAULT_FIELDS and MARK_NAMES.isdisjoint(passed):
+        return tuple.__new__(type(task), task[:CONTENT_COUNT] + _MARKED_FIELDS)  # The fast path.
     changed: Any = task._replace(headers=marked_headers(task.headers, given_options(task, passed)))
     return changed  # type: ignore[no-any-return]
 

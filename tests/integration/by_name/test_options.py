@@ -10,6 +10,7 @@ import pytest
 
 import taskq
 from taskq import TaskSpec
+from taskq.client.pipeline import PipelineSender
 from taskq.client.submitting import lookups
 from taskq.client.submitting.marks import MARK_HEADER
 from taskq.commands import SubmitTask
@@ -155,6 +156,51 @@ def test_an_encrypted_function_needs_its_key_given_and_shows_no_argument(broker,
         assert handle.result(timeout=0) == "0815"
 
 
+def in_batch(client, specs):
+    return client.submit_many(specs)
+
+
+def in_pipeline(client, specs):
+    with client.pipeline():
+        return [client.submit_spec(spec) for spec in specs]
+
+
+@pytest.mark.parametrize("submit", [in_batch, in_pipeline])
+@pytest.mark.usefixtures("clock")
+def test_each_task_of_a_series_gets_the_options_that_it_does_not_set(submit, broker, billing, shop):
+    billing.task(name="charge", max_retries=0)(lambda order: None)
+    billing.task(name="refund", max_retries=7)(lambda order: None)
+    broker.run(billing)
+    charge = shop.by_name("charge")
+    specs = [
+        charge.spec(1),
+        charge.spec(2),
+        shop.by_name("refund").spec(3),
+        charge.options(max_retries=3).spec(4),
+        charge.options(max_retries=5).spec(5),
+        charge.options(max_retries=6).spec(6),
+        charge.spec(7),
+    ]
+    submit(shop.client, specs)  # Fills the cache, so that a pipeline takes its other path.
+
+    statuses = [handle.status() for handle in submit(shop.client, specs)]
+
+    assert [status.max_retries for status in statuses] == [0, 0, 7, 3, 5, 6, 0]
+    assert len({status.id for status in statuses}) == len(specs)
+
+
+@pytest.mark.parametrize("submit", [in_batch, in_pipeline])
+@pytest.mark.usefixtures("charge", "clock")
+def test_each_task_of_a_series_gets_the_key_of_its_own_arguments(submit, shop):
+    existing = shop.submit("charge", 17)
+    specs = [shop.by_name("charge").spec(order) for order in (18, 17)]
+
+    new, joined = submit(shop.client, specs)
+
+    assert new.id != existing.id
+    assert joined.id == existing.id
+
+
 def test_a_spec_is_built_without_any_request(shop, requests):
     shop.by_name("charge").spec(17)
     shop.periodic(shop.by_name("charge").s(17), every=60)
@@ -207,6 +253,32 @@ def test_the_options_of_a_deploy_apply_once_the_cache_has_expired(broker, billin
     assert shop.submit("charge").status().max_retries == 1
     clock.now += lookups.CACHE_SECS
     assert shop.submit("charge").status().max_retries == 2
+
+
+def test_an_open_pipeline_gets_the_options_of_a_deploy(broker, billing, shop, clock):
+    billing.task(name="charge", max_retries=1)(lambda: None)
+    broker.run(billing)
+    shop.submit("charge")
+
+    with shop.pipeline():
+        assert shop.submit("charge").status().max_retries == 1
+        del billing._tasks["charge"]
+        billing.task(name="charge", max_retries=2)(lambda: None)
+        clock.now += lookups.CACHE_SECS
+
+        assert shop.submit("charge").status().max_retries == 2  # This one needs a lookup.
+        assert shop.submit("charge").status().max_retries == 2
+
+
+@pytest.mark.usefixtures("clock")
+def test_the_id_of_a_marked_task_in_a_pipeline_is_known_without_an_answer(shop, monkeypatch):
+    shop.submit("resize")
+
+    with shop.pipeline(), monkeypatch.context() as patches:
+        patches.setattr(PipelineSender, "wait", lambda *_: pytest.fail("the caller has waited"))
+        task_id = shop.submit("resize").id
+
+    assert MARK_HEADER in shop.client.status(task_id).headers
 
 
 def test_a_missing_function_is_cached_only_briefly(broker, billing, shop, clock, requests):
