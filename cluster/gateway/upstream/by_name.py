@@ -16,11 +16,13 @@ from cluster.gateway.upstream.memory import Reservation
 from taskq.client.submission import as_request, task_in
 from taskq.client.submitting.carriers import tasks_in, with_tasks
 from taskq.client.submitting.lookups import Lookups, completed, names_in
+from taskq.client.submitting.marks import marked
 from taskq.client.submitting.submitter import as_submit_tasks_reply
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.limits import MIB
 from taskq.messages.flow import Enqueue, Submit
+from taskq.messages.schedules import PutSchedule
 from taskq.results import Submitted
 
 # The number of API keys at which all lookups are forgotten.
@@ -40,6 +42,8 @@ async def complete(broker: Broker, caller: Caller, request: Any, secs: float = T
 
     Raises InvalidRequest if any task cannot be completed, and the errors of `Broker.call`.
     """
+    if type(request) is PutSchedule:
+        request = marked(request, ())  # This checks its limit on headers, which is not a task's.
     tasks = tasks_in(request)
     names = names_in(tasks, repeat(()))
     if not names:

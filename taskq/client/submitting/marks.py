@@ -18,6 +18,7 @@ from typing import Any
 from taskq.client.submitting.keywords import options_of
 from taskq.client.submitting.options import DEFAULT_RETRIES, OPTION_OF_TERM, TaskOptions
 from taskq.commands import SubmitTask
+from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import HEADER_COUNT_MAX
 from taskq.messages.flow import NewTask
 from taskq.messages.schedules import PutSchedule
@@ -37,8 +38,8 @@ OPTION_OF_FIELD = {
 }
 # The names that a mark can have.
 MARK_NAMES = frozenset({*options_of(TaskOptions), "hide_args", IMPLIED_KEY})
-# Schedules and undos leave space for two headers of taskq's own.
-_HEADER_COUNT_MAX = HEADER_COUNT_MAX - 2
+# The cluster adds two headers to each task of a schedule.
+_SCHEDULE_HEADER_COUNT_MAX = HEADER_COUNT_MAX - 2
 # A task begins with its id, queue, name and payload. Its other fields are its options.
 CONTENT_COUNT = 4
 # The options of a submit that gives none, without and with its mark.
@@ -71,22 +72,29 @@ def given_options(task: Markable, passed: Collection[str] = ()) -> frozenset[str
 def marked[Task: Markable](task: Task, passed: Passed) -> Task:
     """Returns a task that is submitted by name with its mark.
 
-    A task without a name has no function, and is returned unchanged.
+    A task without a name has no function, and is returned unchanged. Raises InvalidRequest if the
+    task has no space for another header.
     """
     name = task.task if isinstance(task, PutSchedule) else task.name
     if passed is None or not name:
         return task
     if task[CONTENT_COUNT:] == _DEFAULT_FIELDS and MARK_NAMES.isdisjoint(passed):
         return tuple.__new__(type(task), task[:CONTENT_COUNT] + _MARKED_FIELDS)  # The fast path.
-    changed: Any = task._replace(headers=marked_headers(task.headers, given_options(task, passed)))
+    count_max = _SCHEDULE_HEADER_COUNT_MAX if isinstance(task, PutSchedule) else HEADER_COUNT_MAX
+    headers = marked_headers(task.headers, given_options(task, passed), count_max)
+    changed: Any = task._replace(headers=headers)
     return changed  # type: ignore[no-any-return]
 
 
-def marked_headers(headers: Mapping[str, str], given: Collection[str]) -> dict[str, str]:
-    """Returns a copy of a task's headers with the mark, if there is space for it."""
-    if len(headers) >= _HEADER_COUNT_MAX and MARK_HEADER not in headers:
-        return dict(headers)
-    return {**headers, MARK_HEADER: " ".join(sorted(MARK_NAMES.intersection(given)))}
+def marked_headers(
+    headers: Mapping[str, str], given: Collection[str], count_max: int = HEADER_COUNT_MAX
+) -> dict[str, str]:
+    """Returns a copy of a task's headers with the mark. Raises as `marked` does."""
+    extended = {**headers, MARK_HEADER: " ".join(sorted(MARK_NAMES.intersection(given)))}
+    if len(extended) > count_max:
+        text = f"headers: remove one, because a submit by name needs space for {MARK_HEADER}"
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, text)
+    return extended
 
 
 def is_marked(task: Markable) -> bool:

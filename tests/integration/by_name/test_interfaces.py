@@ -11,7 +11,7 @@ import taskq
 from taskq import TaskSpec, outbox
 from taskq.cli.main import run
 from taskq.client.submitting.marks import MARK_HEADER
-from taskq.limits import HIDE_ARGS_HEADER
+from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER
 from taskq.outbox.delivery import Delivery, Fate
 from taskq.outbox.table import Row
 
@@ -261,6 +261,59 @@ def test_a_workflow_fails_if_the_key_of_its_child_cannot_be_computed(submit, sho
     (checkout,) = shop.client.tasks()
     assert checkout.state is taskq.TaskState.DEAD
     assert "unique" in checkout.reason
+
+
+def with_headers(shop, count):
+    headers = {f"own-{number}": "" for number in range(count)}
+    return shop.by_name("resize").options(headers=headers).s()
+
+
+@pytest.fixture
+def _resize(broker, billing):
+    billing.task(name="resize", max_retries=0)(lambda: None)
+    broker.run(billing)
+
+
+@pytest.mark.usefixtures("_resize")
+def test_a_task_with_the_most_headers_needs_no_mark_if_its_function_is_published(shop):
+    handle = shop.client.submit_spec(with_headers(shop, HEADER_COUNT_MAX))
+
+    assert handle.status().max_retries == 0
+
+
+@pytest.mark.usefixtures("_resize")
+def test_an_outbox_row_whose_last_header_is_the_mark_gets_the_options(shop, broker):
+    _outcome, handle = deliver(broker, with_headers(shop, HEADER_COUNT_MAX - 1))
+
+    assert handle.status().max_retries == 0
+
+
+def test_a_task_without_space_for_its_mark_is_refused(shop):
+    fitting = shop.client.submit_spec(with_headers(shop, HEADER_COUNT_MAX - 1))
+    assert MARK_HEADER in fitting.status().headers
+
+    with pytest.raises(taskq.InvalidRequest, match=MARK_HEADER):
+        shop.client.submit_spec(with_headers(shop, HEADER_COUNT_MAX))
+
+
+def test_a_schedule_without_space_for_its_mark_is_refused(shop):
+    fitting = shop.schedules.put("fitting", with_headers(shop, 29), every=3600)
+    assert MARK_HEADER in fitting.trigger().status().headers
+
+    with pytest.raises(taskq.InvalidRequest, match=MARK_HEADER):
+        shop.schedules.put("full", with_headers(shop, 30), every=3600)
+
+
+def test_a_workflow_fails_if_its_child_has_no_space_for_its_mark(shop, broker):
+    @shop.workflow(name="album", queue="shop")
+    def album():
+        taskq.gather("sizes", [with_headers(shop, HEADER_COUNT_MAX)])
+
+    handle = album.submit()
+    broker.run(shop)
+
+    assert handle.status().state is taskq.TaskState.DEAD
+    assert MARK_HEADER in handle.status().reason
 
 
 @pytest.mark.usefixtures("charge")

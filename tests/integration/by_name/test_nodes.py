@@ -140,6 +140,16 @@ def test_a_rest_schedule_has_the_options(site):
     site.assert_has_options(site.client.schedules["rest"].trigger().id)
 
 
+def test_a_rest_schedule_without_space_for_its_mark_is_refused(site):
+    headers = {f"own-{number}": "" for number in range(30)}
+    body = {"queue": "billing", "task": "unpublished", "every": 3600, "headers": headers}
+
+    response = site.rest.put("/v1/schedules/full", json=body)
+
+    assert response.status_code == 400
+    assert MARK_HEADER in response.json()["detail"]
+
+
 def test_a_rest_signal_starts_its_workflow_with_the_options(site):
     start = {"queue": "billing", "name": "charge", "args": [8], "unique": "cart"}
 
