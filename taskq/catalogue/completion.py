@@ -53,6 +53,7 @@ class Completion:
     def __init__(self, function: Function) -> None:
         read_function(function)  # Validates the definition, which `_lenient` relies on.
         self._function = read_function(_lenient(function))
+        self.has_options = bool(self._function.options or self._function.by_function)
         self._plan = lru_cache(_PLAN_COUNT_MAX)(self._new_plan)
 
     def complete(self, task: Submit, given: frozenset[str]) -> Completed:
@@ -61,7 +62,7 @@ class Completion:
         Raises InvalidRequest if a unique key or a lane cannot be computed, or if the options
         conflict.
         """
-        if not (self._function.options or self._function.by_function):
+        if not self.has_options:
             return Completed(task)
         terms = tuple(item for item in _terms_of(task).items() if item[0] in OPTION_OF_TERM)
         try:

@@ -11,6 +11,7 @@ from typing import Any
 from taskq.client.calls.batch import LAST_ATTEMPT_SECONDS
 from taskq.client.core import Core, on_loop
 from taskq.client.submitting.lookups import (
+    are_all_plain,
     complete_request,
     completed,
     has_marked_tasks,
@@ -41,6 +42,8 @@ async def complete_each(
         results = await on_loop(core, lambda _: lookups.find(channel.send, names, limit), limit)
         # Leave time for a reply, or the submit's outcome would be unknown.
         seconds = max(seconds - (time.monotonic() - began), min(seconds, LAST_ATTEMPT_SECONDS))
+    if are_all_plain(results):
+        return tasks, seconds
     return list(completed(tasks, passed, results)), seconds
 
 

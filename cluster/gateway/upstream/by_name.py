@@ -15,8 +15,8 @@ from cluster.gateway.upstream.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.upstream.memory import Reservation
 from taskq.client.submission import as_request, task_in
 from taskq.client.submitting.carriers import tasks_in, with_tasks
-from taskq.client.submitting.lookups import Lookups, completed, names_in
-from taskq.client.submitting.marks import marked
+from taskq.client.submitting.lookups import Lookups, are_all_plain, completed, names_in
+from taskq.client.submitting.marks import is_marked, marked
 from taskq.client.submitting.submitter import as_submit_tasks_reply
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, TaskqError
@@ -49,6 +49,8 @@ async def complete(broker: Broker, caller: Caller, request: Any, secs: float = T
     if not names:
         return request
     results = await _lookups_of(broker, caller).find(partial(broker.call, caller), names, secs)
+    if are_all_plain(results) and not any(map(is_marked, tasks)):
+        return request
     finished = []
     pause_at = monotonic() + _SLICE_SECS
     for index, task in enumerate(completed(list(map(_decodable, tasks)), repeat(()), results)):

@@ -53,6 +53,9 @@ class Completed(NamedTuple):
 class Definition(Protocol):
     """The published options of a function."""
 
+    # False if all its options are the defaults, so that `complete` changes no task.
+    has_options: bool
+
     def complete(self, task: Submit, given: frozenset[str]) -> Completed:
         """Returns an unmarked task with the options that are not `given`. Raises InvalidRequest."""
 
@@ -215,6 +218,11 @@ def names_in(tasks: Sequence[Any], passed: Iterable[Passed]) -> set[Name]:
         for task, options in zip(tasks, passed, strict=False)
         if options is not None and not isinstance(task, TaskqError) and task.name
     }
+
+
+def are_all_plain(results: Mapping[Name, Found]) -> bool:
+    """Returns whether all functions are published without options. Their tasks need no change."""
+    return all(found.definition and not found.definition.has_options for found in results.values())
 
 
 def completed(

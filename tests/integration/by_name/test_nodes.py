@@ -92,6 +92,16 @@ def test_a_rest_submit_can_choose_the_defaults(site):
     assert site.rest.post(TASKS, json=body).json()["task_id"] != first
 
 
+def test_a_rest_submit_that_sets_an_option_of_a_plain_function_is_not_marked(site):
+    with site.app("admin", queue="plain", name="plain") as app:
+        app.task(name="ping")(lambda: None)
+        app.sync_schedules(force=True)
+
+    response = site.rest.post("/v1/queues/plain/tasks", json={"name": "ping", "priority": 9})
+
+    assert site.client.status(response.json()["task_id"]).headers == {}
+
+
 def test_a_rest_batch_is_refused_if_a_key_cannot_be_computed(site):
     tasks = [{"name": "charge", "args": [4]}, {"name": "compute", "args": [4]}]
 
