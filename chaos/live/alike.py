@@ -102,7 +102,7 @@ async def _said(cluster: LiveCluster, name: str) -> dict[str, Any]:
 
 
 @contextmanager
-def _opened(cluster: LiveCluster, name: str) -> Iterator[MemberStores]:
+def opened(cluster: LiveCluster, name: str) -> Iterator[MemberStores]:
     """Opens the databases of a node that does not run."""
     with closing(DataDirectory.open(cluster.nodes[name].folder, name)) as directory:
         stores = directory.open_member_stores(listed=True)
@@ -114,7 +114,7 @@ def _held(cluster: LiveCluster, name: str) -> dict[str, Any]:
     """Index and content of the state on the disk of a node that does not run: the number of its
     pairs and a digest of them."""
     try:
-        with _opened(cluster, name) as stores:
+        with opened(cluster, name) as stores:
             digest = hashlib.sha256()
             for chunk in _chunks(stores.state.export()):
                 digest.update(chunk)
@@ -127,7 +127,7 @@ def _held(cluster: LiveCluster, name: str) -> dict[str, Any]:
 def stored_rows(cluster: LiveCluster) -> Counter[str]:
     """Counts the pages and rows on a node's disk. Call it once the disks have proved equal."""
     counts: Counter[str] = Counter()
-    with _opened(cluster, next(iter(cluster.nodes))) as stores:
+    with opened(cluster, next(iter(cluster.nodes))) as stores:
         for key, record in stores.state.iterate(keys.PAGE):
             counts["pages"] += 1
             counts["rows"] += Page.decode(keys.from_u64(key[1:]), record).kept_count

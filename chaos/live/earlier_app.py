@@ -2,13 +2,15 @@
 
     python earlier_app.py worker|client
 
-Both run until SIGTERM. The client runs one workflow at a time, and exits at the first error.
+Both run until SIGTERM. The client first leaves some dead letters. It then runs one workflow at a
+time, and exits at the first error.
 """
 
+import contextlib
 import itertools
 import signal
 import sys
-import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,7 @@ TOKENS_FILE = "tokens"
 FINISHED_FILE = "finished"
 PACE_SECS = 0.1
 RESULT_SECS = 60.0
+AUDIT_COUNT = 50
 
 app = taskq.App(queue=QUEUE)
 tip = taskq.Signal("tip", int)
@@ -38,6 +41,14 @@ def bill(count: int) -> int:
     return price + tax.submit(price).result() + tip.wait()
 
 
+@app.workflow(name="audit", max_retries=0)
+def audit(number: int) -> None:
+    """Ends as a dead letter with a step and output, whose sizes its own record lacks."""
+    taskq.step("read", lambda: "entry " * number)
+    taskq.current_task().write(f"audit {number} has failed")
+    raise ValueError(number)
+
+
 @app.around_run
 def _record_token(run: taskq.TaskContext, call_next: Callable[[], Any]) -> Any:
     """Records the lease token of each run, because the checkers account for all tokens."""
@@ -50,16 +61,24 @@ def _append(file_name: str, number: int) -> None:
         file.write(f"{number}\n")
 
 
+def _leave_dead_letters() -> None:
+    for handle in [audit.submit(number) for number in range(AUDIT_COUNT)]:
+        with contextlib.suppress(taskq.TaskFailed):
+            handle.result(timeout=RESULT_SECS)
+
+
 def _submit_bills() -> None:
-    is_over = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: is_over.set())
+    # A handler that sets a `threading.Event` deadlocks if it interrupts a wait for that event.
+    signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     for count in itertools.count():
         handle = bill.submit(count)
         tip.send(handle, 1)
         total = handle.result(timeout=RESULT_SECS)
         assert total == 12 * count + 1, f"bill {count} has the total {total}"
         _append(FINISHED_FILE, count)
-        if is_over.wait(PACE_SECS):
+        time.sleep(PACE_SECS)
+        if signals:
             return
 
 
@@ -68,4 +87,5 @@ if __name__ == "__main__":
         if sys.argv[1] == "worker":
             app.worker(executor="thread").run()
         else:
+            _leave_dead_letters()
             _submit_bills()

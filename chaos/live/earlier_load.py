@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -36,7 +37,7 @@ class EarlierLoad:
             (self._home / name).touch()
         with (self._home / "log").open("ab") as log:
             for role in ("client", "worker"):
-                command = [sys.executable, "-P", earlier_app.__file__, role]
+                command = [sys.executable, "-P", "-Xfaulthandler", earlier_app.__file__, role]
                 self._programs[role] = subprocess.Popen(
                     command, cwd=self._home, env=self._variables, stdout=log, stderr=log
                 )
@@ -57,7 +58,11 @@ class EarlierLoad:
         violations = []
         for role, program in self._programs.items():
             program.terminate()
-            exit_code = await asyncio.to_thread(program.wait, WAIT_SECS)
+            try:
+                exit_code = await asyncio.to_thread(program.wait, WAIT_SECS)
+            except subprocess.TimeoutExpired:
+                program.send_signal(signal.SIGABRT)  # writes its stacks to the log
+                exit_code = await asyncio.to_thread(program.wait)
             if exit_code != 0:
                 violations.append(f"compatible: the earlier {role} has exited with {exit_code}")
         self.seen["workflows of the earlier version"] = self._finished_count()

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
 
 from chaos.live.node import LiveNode
 
@@ -46,6 +47,11 @@ def folder_bytes(folder: Path) -> int:
 
 async def metrics(node: LiveNode) -> dict[str, float]:
     """Samples without labels, by name. Raises OSError where the node does not answer."""
+    return {sample.name: sample.value for sample in await samples(node) if not sample.labels}
+
+
+async def samples(node: LiveNode) -> list[Sample]:
+    """All samples of the node's metrics. Raises OSError where the node does not answer."""
     host, _, port = node.addresses()["monitoring"].rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     try:
@@ -54,12 +60,8 @@ async def metrics(node: LiveNode) -> dict[str, float]:
     finally:
         writer.close()
     assert b" 200 " in head.splitlines()[0], head
-    return {
-        sample.name: sample.value
-        for family in text_string_to_metric_families(body.decode())
-        for sample in family.samples
-        if not sample.labels
-    }
+    families = text_string_to_metric_families(body.decode())
+    return [sample for family in families for sample in family.samples]
 
 
 def log_counts(nodes: Iterable[LiveNode], *levels: str) -> dict[str, int]:

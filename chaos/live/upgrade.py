@@ -7,7 +7,8 @@ version. A worker and a client of the earlier version run throughout, and must f
 after each restart. At the end, the history is checked, and the states on all disks must be equal.
 
 The level is raised under the same load, and every member must then run at it. The earlier version
-must refuse to start from then on.
+must refuse to start from then on. The cluster then counts its older tasks, which include dead
+letters of the earlier version, and the counters on every disk must be exact.
 
 The cluster may begin below the floor. The first new leader then raises it, and the loads of
 `order_load` and `option_load` begin after the first round.
@@ -24,6 +25,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +35,7 @@ from chaos.history import History
 from chaos.live.alike import differences, stored_rows
 from chaos.live.backlog_load import BacklogLoad
 from chaos.live.cluster import LOOK_SECS, LiveCluster
+from chaos.live.counters import counting_done, wrong_counters
 from chaos.live.earlier_load import EarlierLoad
 from chaos.live.ending import finish
 from chaos.live.feature_load import FeatureLoad
@@ -50,7 +53,7 @@ from chaos.live.verdict import judged
 from chaos.page import reached
 from chaos.stamp import stamp
 from taskq import AsyncClient, NotFound, RequestRefused
-from taskq.commands import GetCluster, ResumeQueue, UpgradeCluster
+from taskq.commands import GetCluster, GetStats, ResumeQueue, UpgradeCluster
 from taskq.levels import LEVEL_FLOOR
 from taskq.results import ClusterStatus, MemberView
 
@@ -174,6 +177,7 @@ async def run_upgrade(run: Run) -> None:
             if other_load is not None:
                 other_load.leave_out(run.history.final)
         run.violations += await differences(cluster)
+        run.violations += wrong_counters(cluster, *cluster.nodes)
         if not run.violations:
             run.features.update(stored_rows(cluster))
             run.violations += _unreached(run)
@@ -181,9 +185,11 @@ async def run_upgrade(run: Run) -> None:
 
 
 def _unreached(run: Run) -> list[str]:
-    """Reports a run whose backlog has not reached pages or volumes."""
-    required = ("pages", "restarts with volumes") if run.has_backlog else ()
-    return [f"backlog: no {name}" for name in required if not run.features[name]]
+    """Reports a run that lacks older dead letters, or whose backlog lacks pages or volumes."""
+    required = ["older dead letters"]
+    if run.has_backlog:
+        required += ["pages", "restarts with volumes", "exact recounts"]
+    return [f"load: no {name}" for name in required if not run.features[name]]
 
 
 def _start(cluster: LiveCluster, version: Path | None) -> None:
@@ -216,6 +222,7 @@ class _Rolling:
         first, *others = self._cluster.nodes
         await self._earlier_load.progress()
         await self._look("old")
+        run.features["older dead letters"] = (await self._ask(GetStats())).states["dead"]
         if run.founder is None:
             self._orders.start()
         await self._roll(first, run.later)
@@ -238,11 +245,13 @@ class _Rolling:
         if run.has_old_disk:
             await self._roll(others[-1], run.later, old_disk.put_back)
             await old_disk.check_refilled()
+        await counting_done(self._cluster)
         if run.raised.level > run.raised.before:
             await self._start_old(others[0])
             await self._roll(others[0], run.later)
             if run.has_backlog:  # Each node must open what it has stored at the new level.
-                await self._roll_all(run.later)
+                for name in self._cluster.nodes:
+                    await self._roll(name, run.later, partial(self._recount, name))
             await self._look("after")
             await self._check_level("after the restarts")
 
@@ -250,6 +259,9 @@ class _Rolling:
         """Raises the level as far as the later version can, as `taskq cluster upgrade` does."""
         run = self._run
         before = await self._cluster.leader_status()
+        states = (await self._ask(GetStats())).states
+        run.features["ready tasks at the raise"] = states["ready"]
+        run.features["dead letters at the raise"] = states["dead"]
         began = time.monotonic()
         run.raised = await self._ask(UpgradeCluster())
         if run.raised.before != before.level or run.raised.level != before.level_possible:
@@ -259,6 +271,12 @@ class _Rolling:
         run.raising = (began, time.monotonic())
         await self._earlier_load.progress()
         await self._look("raised")
+
+    def _recount(self, name: str) -> None:
+        """Checks the counters of a stopped node, while the backlog is still waiting."""
+        messages = wrong_counters(self._cluster, name)
+        self._run.violations += messages
+        self._run.features["exact recounts"] += not messages
 
     async def _check_level(self, when: str) -> None:
         """Reports each member that does not reach the raised level."""

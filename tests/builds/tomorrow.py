@@ -63,7 +63,7 @@ CHANGES = (
         "taskq/machine/live/queue.py",
         "def pause_queue(",
         "def mark_queue(state: State, command: Any) -> Done:\n"
-        "    state.view.put(b'Y' + command.queue.encode(), pack(state.elapsed))\n"
+        "    state.view.put(b'@' + command.queue.encode(), pack(state.elapsed))\n"
         "    return Done()\n\n\n"
         "def pause_queue(",
     ),
