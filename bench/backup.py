@@ -9,9 +9,7 @@ compared with that of an equally long period without a backup.
 """
 
 import asyncio
-import json
 import shutil
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -20,8 +18,9 @@ from typing import Any
 import click
 
 from bench.backlog import REST_SECS, SETTINGS, TIMEOUT_SECS, Load, Watch
-from bench.harness.broker import Cluster, rss_anon
+from bench.harness.broker import Cluster
 from bench.report.record import finish
+from chaos.live.commands import taskq
 from chaos.live.node import LiveNode
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
@@ -29,8 +28,6 @@ from taskq.commands import GetCluster, SubmitTask
 from taskq.limits import MIB
 
 QUIET_SECS = 10.0
-# How often the memory of a command is looked at.
-LOOK_SECS = 0.05
 
 
 class Probe:
@@ -64,22 +61,6 @@ class Probe:
             f"{name}_p50_ms": round(found[len(found) // 2], 2),
             f"{name}_gap_ms": round(found[-1], 1),
         }
-
-
-async def taskq(*words: str) -> tuple[float, float, dict[str, Any]]:
-    """Runs a command: (seconds, MiB that it had at most, its document)."""
-    began = time.perf_counter()
-    command = (sys.executable, "-m", "taskq.cli", *words, "--json")
-    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
-    most = 0
-    ending = asyncio.create_task(process.communicate())
-    while not ending.done():
-        most = max(most, rss_anon(process.pid))
-        await asyncio.wait([ending], timeout=LOOK_SECS)
-    text = (await ending)[0].decode()
-    if process.returncode:
-        raise RuntimeError(f"{' '.join(words)}: {text}")
-    return time.perf_counter() - began, most / MIB, json.loads(text)
 
 
 async def _backups(cluster: Cluster, url: str, file: Path, watch: Watch) -> dict[str, Any]:

@@ -49,6 +49,8 @@ MESSAGE_LENGTH_MAX = 120
 # How names of combined faults are joined.
 JOINTS = (" + ", " then ")
 MIB = 1 << 20
+GIB = 1 << 30
+BACKLOG_PHASES = ("fill", "rejoin", "backup", "restore", "drain")
 PLOTS = "soak.html"
 NOT_RUN = "not run on this version"
 # The counts that show what the loads have reached, with their labels.
@@ -62,6 +64,9 @@ REACHED = {
     "at most once": "tasks with `at_most_once`",
     "at most once, interrupted": "of them interrupted",
     "total timeouts": "total timeouts",
+    "ready tasks at the raise": "ready tasks at the raise",
+    "dead letters at the raise": "dead letters at the raise",
+    "exact recounts": "members with exact counters afterwards",
 }
 RIVALS = (
     "The same faults make other systems lose data. With PySyncObj's own journal in place of"
@@ -397,6 +402,35 @@ def _rejoin(row: Row) -> tuple[str, str]:
     )
 
 
+def _large_backlog(row: Row) -> tuple[str, str]:
+    phases = row["phases"]
+    times = ", ".join(f"{name} {phases[name]['secs']:,.0f} s" for name in BACKLOG_PHASES)
+    node_mib = max(figures["node_mib"] for figures in phases.values())
+    gaps = ", ".join(
+        f"{name} {phases[name]['gap_secs']:.2f} s"
+        for name in BACKLOG_PHASES
+        if "gap_secs" in phases[name]
+    )
+    return (
+        f"{row['backlog_bytes'] / GIB:.3g} GiB in {row['tasks']:,} tasks wait on three nodes; a"
+        " wiped follower rejoins, and its backup is restored and drained",
+        f"most memory: a node {node_mib:.0f} MiB, the commands for the backup"
+        f" {phases['backup']['command_mib']:.0f} MiB and the restore"
+        f" {phases['restore']['command_mib']:.0f} MiB; times: {times}; worst gaps: {gaps};"
+        f" {_busy(max(row['load_average']))}",
+    )
+
+
+def _full_disks(row: Row) -> tuple[str, str]:
+    sizes = ", ".join(f"{size / MIB:,.0f} MiB" for size in row["disk_sizes"])
+    return (
+        f"disks of {sizes} are filled by {row['tasks']:,} tasks, of which {row['dead']:,} are"
+        " dead, and then by another program; all nodes crash, and everything is drained",
+        f"worst gap of another queue while the tasks filled the disks {row['gap_secs']:.2f} s;"
+        f" serves {row['resumed_secs']:.0f} s after the other program's files were deleted",
+    )
+
+
 def _undos(row: Row) -> tuple[str, str]:
     counts: Counter[str] = Counter(row["counts"])
     return (
@@ -439,6 +473,8 @@ EXPERIMENTS: Mapping[str, tuple[str, Callable[[Row], tuple[str, str]]]] = {
     "steady": ("chaos.live.steady", _steady),
     "catch_up": ("chaos.live.catch_up", _catch_up),
     "rejoin": ("chaos.live.rejoin", _rejoin),
+    "large_backlog": ("chaos.live.large_backlog", _large_backlog),
+    "full_disks": ("chaos.live.full_disks", _full_disks),
     "undos": ("chaos.effects.undos", _undos),
     "orders": ("chaos.orders", _orders),
     "attacks": ("make attack", _attacks),

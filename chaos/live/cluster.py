@@ -194,7 +194,9 @@ class LiveCluster:
             return True
         return False
 
-    async def whole(self, *, timeout_secs: float = WHOLE_SECS) -> float:
+    async def whole(
+        self, *, timeout_secs: float = WHOLE_SECS, look_secs: float = LOOK_SECS
+    ) -> float:
         """Waits until every member runs, votes, and has caught up with the leader, which all name
         alike; how many seconds it took. Raises NotWhole, NodeDied."""
         started = time.monotonic()
@@ -205,7 +207,7 @@ class LiveCluster:
                 return elapsed
             if elapsed > timeout_secs:
                 raise NotWhole(f"after {elapsed:.0f} s: {missing}")
-            await asyncio.sleep(LOOK_SECS)
+            await asyncio.sleep(look_secs)
 
     async def _missing(self) -> str:
         statuses = {name: await self.status(name) for name in self.nodes}

@@ -1,7 +1,6 @@
 """A node on a file system of its own that is really full, and then is not."""
 
 import asyncio
-import contextlib
 import os
 import subprocess
 from collections.abc import Iterator
@@ -9,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.live.mounts import fill_up, mount, write_on
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 from taskq.limits import MIB
@@ -31,29 +31,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     mount("-t", "tmpfs", "-o", f"size={SIZE}", "taskq", place)
     yield place
     subprocess.run(["umount", "--lazy", place], check=True)
-
-
-def mount(*words: str | Path) -> None:
-    subprocess.run(["mount", *words], check=True)
-
-
-async def write_on(client: AsyncClient) -> None:
-    """Small entries that are never refused for want of room, and make none."""
-    with contextlib.suppress(TaskqError):
-        await client.pause_queue("q", timeout=0.5)
-        await client.resume_queue("q", timeout=0.5)
-
-
-def fill_up(place: Path) -> Path:
-    """Takes all room that is left; the file that does."""
-    path = place / "filler"
-    with path.open("ab", buffering=0) as file:
-        try:
-            while True:
-                file.write(bytes(65_536))
-        except OSError:
-            pass
-    return path
 
 
 class Submitter:
@@ -95,7 +72,7 @@ async def test_a_disk_that_is_really_full_loses_nothing_and_is_used_again(
             assert (await client.cancel(first)).state.name == "CANCELLED", "what drains goes on"
             filler = fill_up(small_disk)
             while node.running and "disk failed" not in node.log_tail(20_000):
-                await write_on(client)
+                await write_on(client, "q")
                 fill_up(small_disk)  # LevelDB may have deleted a file since
             assert node.running, node.log_tail()
             filler.unlink()
