@@ -73,7 +73,7 @@ class SnapshotSender:
     - `on_installed`: called with (peer id, index) when a peer has installed its snapshot.
     - `on_ended`: called with (peer id, reason, the peer's applied index) when the sender gives up.
       The index is 0 if it is unknown.
-    - `on_failure`: called after a read error or a bug, which ends all transfers.
+    - `on_failure`: called after a read error or a bug. All transfers then fail, and are retried.
     """
 
     def __init__(
@@ -326,7 +326,8 @@ class SnapshotSender:
             return
         error = call.exception()
         if error is not None:
-            self.end_all()  # the other transfers read the same disk
+            for transfer in list(self._running.values()):  # they all read the same disk
+                self._retry_later(transfer, Why.ENDED)
             self._on_failure(error)
         elif on_result is not None:
             on_result(call.result())

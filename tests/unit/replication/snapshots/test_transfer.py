@@ -426,6 +426,18 @@ def test_damage_at_the_leader_goes_up(make_world: MakeWorld) -> None:
     assert leader.events == [("failure", error)]
     assert world.said(End) == []
     assert follower.pairs == other.pairs == {}
+    leader.sender.end_all()  # as when the node gives up its state
+    at_rest(world)
+
+
+def test_a_snapshot_is_sent_again_after_a_passing_read_error(world: World) -> None:
+    leader, follower = world.nodes.values()
+    error = StorageFailed("input/output error")
+    leader.told["read"] = error
+    leader.sender.begin("n2", 5)
+    world.advance(1)
+    assert leader.events[0] == ("failure", error)
+    assert follower.pairs == leader.pairs
     at_rest(world)
 
 
