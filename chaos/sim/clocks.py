@@ -5,6 +5,7 @@ It also computes which wall times are acceptable in the log, given those clocks.
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from math import inf
 
 # What a right wall clock shows when a run begins.
 WALL_START_SECS = 1_700_000_000.0
@@ -52,7 +53,7 @@ class Believable:
 
     def __init__(self) -> None:
         self._seen: deque[tuple[float, float]] = deque()
-        self.ahead = 0.0
+        self.ahead = -inf
         self._founded = False
 
     def look(self, now: float, sets: Iterable[list[float]], *, founded: bool) -> None:
@@ -69,7 +70,7 @@ class Believable:
         while len(self._seen) > 1 and self._seen[1][0] <= now - HELD_SECS:
             self._seen.popleft()
         if not self._founded:
-            self.ahead = ahead
+            self.ahead = max(self.ahead, ahead)  # the first entry may have been stamped earlier
         self._founded = founded
         if self._seen[0][0] <= now - HELD_SECS:
             self.ahead = max(self.ahead, min(ahead for _, ahead in self._seen))

@@ -159,6 +159,8 @@ class Faults:
         """All nodes come back uncertain, and by themselves."""
         if self._over or self._impaired or self._has_member_with_first_flag():
             return False
+        if any(map(_may_lack_noted_members, self._machines)):
+            return False
         for place, machine in enumerate(self._machines):
             machine.cut_power()
             machine.disk.damage("witness")
@@ -531,3 +533,16 @@ class Told:
     def deliver(self, tag: Any, value: Any) -> None:
         refused = isinstance(value, Refusal)
         self._world.note("transfer refused" if refused else "transferred", str(tag), str(value))
+
+
+def _may_lack_noted_members(machine: Machine) -> bool:
+    """Returns whether a node may have noted a member list that is not in its log on disk.
+
+    Without its witness it has no vote, so the cluster would need an operator (rule A8).
+    """
+    core = None if machine.process is None else machine.process.core
+    if core is None:
+        return True
+    raft = core.raft
+    noted_index, _term = raft.journal.noted
+    return max(noted_index, raft.roster.newest.entry) > raft.journal.synced_index

@@ -23,3 +23,12 @@ def test_wall_time_may_immediately_follow_only_a_small_jump_of_a_majority(
     believable.look(0, member_sets, founded=True)
 
     assert believable.ahead == accepted_secs
+
+
+def test_the_first_entry_may_have_a_time_from_before_the_clocks_were_set_back():
+    believable = Believable()
+    believable.look(0, [[0, 0, 0]], founded=False)
+
+    believable.look(0, [[-3600, -3600, -3600]], founded=False)
+
+    assert believable.ahead == 0
