@@ -70,6 +70,7 @@ from cluster.replication.rounds.timer import RoundTimer
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.state_writer import StateWriter
 from cluster.sinks import Sink
+from cluster.storage.errors import Unreadable
 from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import Refusal
@@ -300,7 +301,7 @@ class Driver:
     async def stop(self) -> None:
         """Refuses new proposals, flushes earlier ones, writes the state and stops the executors.
 
-        Nothing is written if an earlier write has failed.
+        After a failed read, only the log is flushed. After any other failure, nothing is written.
         """
         self._stopping = True
         deadline = self._loop.time() + STOP_SECS
@@ -323,6 +324,8 @@ class Driver:
             self.proposals.refuse_waiting(not_leading())
             self.stopped = True
             self.leadership.end()
+            if isinstance(self.failure, Unreadable):
+                await self._log_writer.finish()
             await self._log_writer.settle()
             if self._state_writer.write is not None:
                 await asyncio.wait([self._state_writer.write])
@@ -334,6 +337,12 @@ class Driver:
             # This must also run on cancellation: a database must not be closed during a write.
             self._log_writer.close()
             self._state_writer.close()
+
+    @property
+    def has_kept_log(self) -> bool:
+        """Whether `stop` has left the whole log on disk."""
+        is_writable = self.failure is None or isinstance(self.failure, Unreadable)
+        return is_writable and self._log_writer.is_finished
 
     # --- rounds -----------------------------------------------------------------------------------
 

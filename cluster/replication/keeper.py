@@ -153,6 +153,7 @@ class Keeper:
         try:
             core = self._opener.build_core(stores, membership, applies=self._damage.reads_state)
         except Unreadable as error:
+            self._opener.note_log_synced()  # nothing was acknowledged since the opening
             if self._damage.reads_state:
                 self._follow_unreadable(error)
             raise

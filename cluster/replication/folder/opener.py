@@ -91,11 +91,13 @@ class CoreOpener:
 
     def note_closed(self, core: Core) -> None:
         """Records for the next opening that the core was closed cleanly, if its log is synced."""
-        journal = core.raft.journal
-        failure = core.driver.failure
-        if failure is None and journal.synced_index == journal.last_index:
-            with suppress(StorageFailed):  # a mark that stays only makes the next opening cautious
-                UnsyncedMark(self._directory.path).remove()
+        if core.driver.has_kept_log:
+            self.note_log_synced()
+
+    def note_log_synced(self) -> None:
+        """Records for the next opening that no acknowledged entry is missing."""
+        with suppress(StorageFailed):  # a mark that stays only makes the next opening cautious
+            UnsyncedMark(self._directory.path).remove()
 
     def _read_folder(self, membership: Membership | None) -> tuple[LogStore, StateStore]:
         """Checks and opens the log and the state. This blocks, and may take a long time."""

@@ -55,6 +55,7 @@ class LogWriter:
         self._size = 0  # bytes of the entries in the latest write
         self._previous_size = 0  # bytes of the entries in the write before it
         self.written_count = 0
+        self._has_failed = False
         self._interval_over = True  # whether the sync interval has passed since the last write
 
     @property
@@ -127,6 +128,7 @@ class LogWriter:
         if self._settled is not None:
             self._settled.set()
         if error is not None:
+            self._has_failed = True
             self._on_failure(error)
             return
         self._journal.flushed(last_index)
@@ -137,6 +139,20 @@ class LogWriter:
         if self.writing:
             self._settled = asyncio.Event()
             await self._settled.wait()
+
+    async def finish(self) -> None:
+        """Writes the pending changes and waits for that, unless a write has failed."""
+        await self.settle()
+        if not self._has_failed:
+            self._interval_over = True
+            self.begin()
+            await self.settle()
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the whole log is on disk."""
+        journal = self._journal
+        return not self._has_failed and journal.synced_index == journal.last_index
 
     def close(self) -> None:
         """Waits for the current write and stops the executor.

@@ -117,6 +117,23 @@ async def test_members_that_all_fail_to_read_keep_their_data_however_long_it_las
 
 
 @pytest.mark.slow
+async def test_a_read_error_with_durability_interval_does_not_restrict_the_vote(
+    tmp_path: Path, device: Device
+) -> None:
+    async with members(tmp_path, sync_interval_secs=1.0) as group:
+        await store_payload(group)
+        await group.submit(2)
+        await group.all_hold(1, 2)
+        member_id, *other_ids = IDS
+        member = group.replicas[member_id]
+        device.fail_volumes(group.folder(member_id))
+        query_payloads(member)
+        await group.stop(*other_ids)  # so that no leader can clear a flag
+        await until_async(lambda: uses_log_only(member))
+        assert not core_of(member).raft.loss
+
+
+@pytest.mark.slow
 async def test_a_member_replaces_its_state_only_after_lasting_input_output_errors(
     tmp_path: Path, device: Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,10 +1,13 @@
 """Durability `interval`: answers do not wait for the disk; term, vote and the state's order do."""
 
+import errno
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from cluster.replication.state import applier as applier_module
+from cluster.storage.errors import Unreadable
 from tests.unit.replication.rig import Rig
 
 INTERVAL = 0.1
@@ -90,6 +93,25 @@ def test_a_clean_stop_loses_nothing_and_keeps_the_log_ahead(make_rig: MakeRig, r
     again.submit(6)
     assert again.accepted() == {6}
     again.check()
+
+
+def test_a_stop_after_a_failed_read_syncs_what_was_answered(rig: Rig) -> None:
+    for tag in range(1, 4):
+        rig.submit(tag)
+    rig.driver.fail(Unreadable(Path("1.volume"), OSError(errno.EIO, "failed"), lambda: None))
+    rig.stop()
+    assert rig.stored()[-3:] == [1, 2, 3]
+    assert rig.driver.has_kept_log
+
+
+def test_a_stop_after_a_failed_write_writes_nothing_more(rig: Rig) -> None:
+    for tag in range(1, 4):
+        rig.submit(tag)
+    rig.driver.fail(Unreadable(Path("1.volume"), OSError(errno.EIO, "failed"), lambda: None))
+    assert rig.log.fail(written=False)
+    rig.stop()
+    assert 3 not in rig.stored()
+    assert not rig.driver.has_kept_log
 
 
 def test_a_crash_loses_the_unsynced_end_and_nothing_else(make_rig: MakeRig, rig: Rig) -> None:
