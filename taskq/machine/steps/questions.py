@@ -13,7 +13,7 @@ from typing import Final
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
-from taskq.machine.flow.room import Bound, why_exceeded
+from taskq.machine.flow.room import Bound, unpack_bound, why_exceeded
 from taskq.machine.flow.unique import find_hold, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
@@ -365,5 +365,5 @@ def _awaited_bound(state: State, task: Task) -> Bound | None:
         record = state.view.get(ROOM + packed_bound + parent_suffix)
         # The record begins with the token of the run that has waited. An older one is obsolete.
         if record is not None and unpack(record)[0] == task.token:
-            return Bound(*unpack(packed_bound))
+            return unpack_bound(packed_bound)
     return None
