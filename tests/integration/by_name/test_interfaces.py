@@ -218,6 +218,18 @@ def test_a_part_whose_result_is_needed_keeps_it_despite_its_function(shop, broke
     assert chain.result(timeout=0) == 34
 
 
+def test_the_mark_of_a_part_is_not_in_the_unique_key_of_its_graph(shop):
+    graph = shop.graph(queue="shop")
+    graph.add(shop.by_name("refund").spec(17))
+
+    spec = graph.options(unique=True).spec()
+
+    assert MARK_HEADER.encode() in spec.payload
+    assert spec.unique == (
+        'taskq.graph(parts=[{"args":[17],"name":"refund","queue":"billing"}], result=null)'
+    )
+
+
 def test_a_part_from_the_app_keeps_the_defaults_that_its_caller_has_chosen(broker, billing, charge):
     graph = billing.graph()
     graph.add(charge.options(unique=None).spec(17))
