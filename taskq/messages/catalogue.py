@@ -141,7 +141,10 @@ class ListFunctions(NamedTuple):
 @route("GET /v1/queues/{queue}/functions/{name:any}", "Show a function's options and types")
 @message(0x6E, Sort.READ, role=Role.PRODUCER, reply=Function, scope=By.QUEUE)
 class GetFunction(NamedTuple):
-    """Returns one published function."""
+    """Returns the published function that would run a task with this queue and name.
+
+    It may be published for another queue, if its app serves this one too.
+    """
 
     queue: QueueName
     name: FunctionName

@@ -261,11 +261,16 @@ class Broker:
         apps = [*self._runners, *self._own_apps]
         if self.eager:  # An eager broker runs the tasks of every app.
             apps += reversed(list(APPS))
-        for app in apps:
-            task = app.tasks.get(query.name)
-            if task is not None and task.queue == query.queue:
-                return function_of(task)
-        return None
+        owners = [app for app in apps if query.name in app.tasks]
+        if not owners:
+            return None
+
+        def closeness(app: App) -> tuple[bool, bool]:
+            return app.tasks[query.name].queue == query.queue, query.queue in app.worker_queues()
+
+        # This broker runs an app's tasks in every queue, so any owner may run the task.
+        function = function_of(max(owners, key=closeness).tasks[query.name])
+        return function and function._replace(queue=query.queue)
 
     def check(self) -> None:
         """Asserts that every submitted task is either still stored or counted as removed."""

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from taskq.errors import Refusal
 from taskq.limits import MIB
+from taskq.machine.catalogue.lookup import find_function
 from taskq.machine.catalogue.memory import COUNTS, DEFINITION, FAMILY, Catalogue, charge, full_name
 from taskq.machine.catalogue.publishing import delete_function, not_found, publish_functions
 from taskq.machine.catalogue.timeouts import raise_timeout
@@ -30,14 +31,10 @@ from taskq.messages.catalogue import (
 PAGE_SIZE_MAX = MIB // 2
 
 
-def get_function(state: State, question: GetFunction, _: KeyScope | None) -> Function | Refusal:
+def get_function(state: State, question: GetFunction, scope: KeyScope | None) -> Function | Refusal:
     """Returns a function with its definition. May refuse with `NOT_FOUND`."""
-    queue = question.queue
-    name = question.name
-    fields = state.memory(Catalogue).fields(DEFINITION, full_name(queue, name))
-    if not fields:
-        return not_found(queue, name)
-    return Function(queue, name, *fields)
+    function = find_function(state, question.queue, question.name, scope)
+    return function or not_found(question.queue, question.name)
 
 
 def list_functions(state: State, question: ListFunctions, scope: KeyScope | None) -> FunctionPage:

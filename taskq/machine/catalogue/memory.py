@@ -17,7 +17,7 @@ counts against that tenant's quota.
 
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -64,12 +64,30 @@ class Catalogue:
         self.revision: int = 0  # Increases whenever a function changes.
         self._sizes: Counter[str] = Counter()  # The bytes that each tenant uses.
         self.names: list[str] = []  # The sorted full names of all functions.
+        self._queues_by_name: dict[str, set[str]] = {}  # The same, by the name without its queue.
         if record is not None:
             self.revision, sizes = unpack(record)
             self._sizes.update(dict(sizes))
             # Every function has one HOLDERS record, so those keys provide all the names.
             pairs = pairs_of(view, HOLDERS, None, _SCAN_COUNT)
-            self.names = [key[len(HOLDERS) :].decode() for key, _ in pairs]
+            for key, _ in pairs:
+                self._add_name(key[len(HOLDERS) :].decode())
+
+    def queues_with(self, task_name: str) -> Set[str]:
+        """Returns the queues for which a function of this name is published."""
+        return self._queues_by_name.get(task_name, frozenset())
+
+    def _add_name(self, name: str) -> None:
+        insort(self.names, name)
+        queue, _, task_name = name.partition(" ")
+        self._queues_by_name.setdefault(task_name, set()).add(queue)
+
+    def _remove_name(self, name: str) -> None:
+        del self.names[bisect_left(self.names, name)]
+        queue, _, task_name = name.partition(" ")
+        self._queues_by_name[task_name].remove(queue)
+        if not self._queues_by_name[task_name]:
+            del self._queues_by_name[task_name]
 
     def fields(self, kind: bytes, name: str) -> list[Any]:
         """Returns the fields of a function's record without the tenant, or [] if it is missing.
@@ -99,9 +117,9 @@ class Catalogue:
             if key.startswith(HOLDERS):
                 name = key[len(HOLDERS) :].decode()
                 if record is None:
-                    del self.names[bisect_left(self.names, name)]
+                    self._remove_name(name)
                 elif before[key] is None:
-                    insort(self.names, name)
+                    self._add_name(name)
         if changes:
             self._sizes = +sizes  # The unary plus drops the tenants that use no bytes.
             self.revision = revision

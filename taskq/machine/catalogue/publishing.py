@@ -261,6 +261,11 @@ def _changes_to_delete(name: str) -> Changes:
     return {DEFINITION + name.encode(): None, HOLDERS + name.encode(): None}
 
 
+def programs_of(state: State, publisher_key: bytes) -> list[Program]:
+    """Returns the programs of one of a function's holders."""
+    return _Publisher(state, publisher_key).programs
+
+
 def _queue_of(name: str) -> str:
     """Returns the queue in a function's full name, which has the form "<queue> <name>"."""
     return name.partition(" ")[0]

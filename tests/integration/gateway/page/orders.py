@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from types import SimpleNamespace
@@ -153,9 +153,9 @@ def at_work(url: str) -> Iterator[SimpleNamespace]:
 
 
 @contextmanager
-def working(app: taskq.App) -> Iterator[None]:
+def working(app: taskq.App, queues: Sequence[str] = ()) -> Iterator[None]:
     """Runs a worker for the app in a thread during the block."""
-    worker = app.worker(executor="thread")
+    worker = app.worker(queues, executor="thread")
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_until_complete, args=(worker.serve(),))
     thread.start()
