@@ -26,7 +26,8 @@ broker:
   #connection_timeout_secs: 30
   # Maximum number of waiting tasks (ready, scheduled or retrying) in each queue, without
   # those that count against delayed_max. Further submits are refused with QUEUE_FULL.
-  # Allowed: an integer from 1 to 1000000000.
+  # Retrying tasks count only against submits of their own function. Allowed: an integer
+  # from 1 to 1000000000.
   #queue_depth_threshold: 100000
   # Maximum number of tasks in each queue that were scheduled more than 30 minutes ahead.
   # Further submits of such tasks are refused with QUEUE_FULL. Defaults to

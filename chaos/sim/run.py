@@ -40,6 +40,7 @@ MUST_HAPPEN = (
     *("at most once", "total timeouts"),
     *("refused for a full queue", "accepted beside a full queue"),
     *("refused for dead letters", "accepted beside dead letters"),
+    *("refused for retries", "accepted beside retries"),
     *("dead letters kept for their retention", "dead letters redriven and completed"),
     "schedule ran beside a full queue",
     *("output compared", "output again", "output gap"),

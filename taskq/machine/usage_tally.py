@@ -1,6 +1,6 @@
 """Checks the counts of `live/usage.py` against the tasks of a stored state, for `account.py`.
 
-The number of task names is not limited, so their dead bytes are compared in a fixed number of
+The number of task names is not limited, so their records are compared in a fixed number of
 groups. The size of a task's steps and output is not in the task's own record. A group that has such
 tasks can therefore only be checked for a lower bound, and the total of all groups is checked too.
 """
@@ -8,9 +8,9 @@ tasks can therefore only be checked for a lower bound, and the total of all grou
 from collections import Counter
 from collections.abc import Iterator
 
-from taskq.machine.live.usage import dead_size_key, decode_counted_to, decode_dead_size
+from taskq.machine.live.usage import decode_counted_to, decode_failed, failed_key
 from taskq.machine.records import keys
-from taskq.machine.store.task import BEGUN, DEAD, WAITING_STATES, Task
+from taskq.machine.store.task import BEGUN, DEAD, RETRYING, WAITING_STATES, Task
 
 _GROUP_COUNT = 4_096
 
@@ -27,6 +27,9 @@ class UsageTally:
         # The stored dead bytes minus the tasks' own sizes, by group of names.
         self._dead_sizes: Counter[int] = Counter()
         self._groups_with_parts: set[int] = set()  # those with steps or output
+        # Stored counts minus actual counts, by group of names.
+        self._retrying_counts: Counter[int] = Counter()
+        self._retrying_sizes: Counter[int] = Counter()
 
     @property
     def is_complete(self) -> bool:
@@ -38,7 +41,11 @@ class UsageTally:
         if key == keys.USAGE:
             self._counted_to = decode_counted_to(record)
         else:
-            self._dead_sizes[_group_of(key)] += decode_dead_size(record)
+            group = _group_of(key)
+            failed = decode_failed(record)
+            self._dead_sizes[group] += failed.dead_size
+            self._retrying_counts[group] += failed.retrying_count
+            self._retrying_sizes[group] += failed.retrying_size
 
     def take_queue(
         self, name: str, waiting_size: int = 0, delayed: int = 0, begun: int = 0
@@ -53,10 +60,15 @@ class UsageTally:
         if self._counted_to is not None and task.id > self._counted_to:
             return
         if task.state == DEAD:
-            group = _group_of(dead_size_key(task.queue, task.name))
+            group = _group_of(failed_key(task.queue, task.name))
             self._dead_sizes[group] -= task.size
             if task.steps or task.has_output:
                 self._groups_with_parts.add(group)
+        elif task.state == RETRYING:
+            if not task.steps & BEGUN:
+                group = _group_of(failed_key(task.queue, task.name))
+                self._retrying_counts[group] -= 1
+                self._retrying_sizes[group] -= task.size
         elif task.state in WAITING_STATES:
             if task.steps & BEGUN:
                 self._begun[task.queue] -= 1
@@ -82,6 +94,8 @@ class UsageTally:
         is_total_wrong = self.is_complete and self._dead_sizes.total() != parts_size
         if is_group_wrong or is_total_wrong:
             yield "the dead bytes by task name do not match its tasks"
+        if any(self._retrying_counts.values()) or any(self._retrying_sizes.values()):
+            yield "the retries by task name do not match its tasks"
 
 
 def _group_of(key: bytes) -> int:

@@ -14,7 +14,7 @@ from chaos.sim.capacity.limits import SMALL_SETTINGS
 from chaos.sim.plan import Fault
 from taskq import levels
 from taskq.machine.live.state import State
-from taskq.machine.live.usage import Usage
+from taskq.machine.live.usage import Failed, Usage
 from taskq.machine.rules import capacity, legacy
 
 
@@ -55,9 +55,23 @@ def _shared_limits(stack: ExitStack) -> None:
     stack.enter_context(patch.object(capacity, "_shortage", shortage))
 
 
-@build("dead letters that count for their whole queue", "own share:")
-def _charged_to_queue(stack: ExitStack) -> None:
-    def dead_size(usage: Usage, queue: str, _name: str) -> int:
-        return sum(size for of_queue, _, size in usage.dead_sizes(100) if of_queue == queue)
+def _charge_to_queue(stack: ExitStack, field: str) -> None:
+    """Lets one field of `Failed` count for all names of a queue."""
+    own_failed = Usage.failed
 
-    stack.enter_context(patch.object(Usage, "dead_size", dead_size))
+    def failed(usage: Usage, queue: str, name: str) -> Failed:
+        of_queue = [found for home, _, found in usage.list_failed(100) if home == queue]
+        total = sum(getattr(found, field) for found in of_queue)
+        return own_failed(usage, queue, name)._replace(**{field: total})
+
+    stack.enter_context(patch.object(Usage, "failed", failed))
+
+
+@build("dead letters that count for their whole queue", "own share:")
+def _dead_letters_charged_to_queue(stack: ExitStack) -> None:
+    _charge_to_queue(stack, "dead_size")
+
+
+@build("retries that count for their whole queue", "own share:")
+def _retries_charged_to_queue(stack: ExitStack) -> None:
+    _charge_to_queue(stack, "retrying_count")

@@ -1,6 +1,7 @@
-"""Simulates a bad day: an import outruns its worker, and the function `archive` always fails.
+"""Simulates a bad day: an import outruns its worker, and two functions always fail.
 
-Mails go to a queue of their own, and to the queue of `archive`. A schedule uses a further queue.
+The tasks of `archive` die at once, and those of `hook` first wait for a retry. Mails go to the
+queues of both. A schedule uses a further queue.
 Finally the outage ends, the operator redrives all dead letters, and every task must succeed.
 """
 
@@ -32,14 +33,17 @@ class Function(NamedTuple):
     payload_size: int
     batch_counts: tuple[int, ...]
     pause_secs: float  # the mean time between two calls
+    max_retries: int = 0
 
 
-FAILING = "archive"
+FAILING = ("archive", "hook")
+BACKOFF_MS = 20_000
 IMPORT = Function("imports", "import", 100, (1, 6), 1.0)
 FUNCTIONS = (
     IMPORT,
-    Function("default", FAILING, 9_000, (1, 1, 2), 0.8),
+    Function("default", "archive", 9_000, (1, 1, 2), 0.8),
     Function("default", "mail", 9_000, (1,), 2.0),
+    Function("mails", "hook", 100, (1, 3), 1.5, max_retries=1),
     Function("mails", "mail", 100, (1,), 1.5),
 )
 _START_MS = round(WALL_START_SECS * 1000)
@@ -155,7 +159,7 @@ class CapacityActors(Crowd):
     def _run(self, task: Any) -> commands.TaskResult:
         if task.payload != self._ledger.payloads.get(task.task_id, b""):
             self._world.violate(f"kept work: {task.task_id.hex()} has lost its arguments")
-        if task.name == FAILING and not self._stopping:
+        if task.name in FAILING and not self._stopping:
             return commands.TaskResult(task.task_id, task.token, False, None, "OSError: 503")
         return commands.TaskResult(task.task_id, task.token, True)
 
@@ -166,4 +170,5 @@ def _new_task(function: Function, chance: random.Random) -> NewTask:
         terms["total_timeout_ms"] = str(TOTAL_TIMEOUT_MS)
     payload = chance.randbytes(function.payload_size)
     task_id = chance.randbytes(16)
-    return NewTask(task_id, function.queue, function.name, payload, max_retries=0, terms=terms)
+    task = NewTask(task_id, function.queue, function.name, payload, terms=terms)
+    return task._replace(max_retries=function.max_retries, backoff_ms=BACKOFF_MS)

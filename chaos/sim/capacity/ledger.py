@@ -20,6 +20,7 @@ class Kept:
     task: NewTask
     died_ms: int | None = None  # the cluster time at which it became a dead letter
     was_redriven: bool = False
+    is_retrying: bool = False
 
 
 class WorkLedger:
@@ -30,7 +31,7 @@ class WorkLedger:
         self._machine = machine
         self.kept: dict[bytes, Kept] = {}
         self.payloads: dict[bytes, bytes] = {}  # of every task that was ever committed
-        # Called with each task that begins to wait because of a submit or a redrive.
+        # Called with each task that begins to wait because of a submit, a redrive or a retry.
         self.on_waiting: Callable[[NewTask], None] = lambda task: None
 
     @property
@@ -95,3 +96,10 @@ class WorkLedger:
             self._world.violate(f"kept work: {task_id.hex()} was discarded: {view.reason}")
         elif view.state == TaskState.DEAD and kept.died_ms is None:
             kept.died_ms = now
+        if not isinstance(view, Refusal):
+            self._follow_retry(kept, is_retrying=view.state == TaskState.RETRYING)
+
+    def _follow_retry(self, kept: Kept, *, is_retrying: bool) -> None:
+        if kept.is_retrying and not is_retrying:
+            self.on_waiting(kept.task)
+        kept.is_retrying = is_retrying

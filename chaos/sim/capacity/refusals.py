@@ -26,7 +26,8 @@ class Use:
     """An upper bound on what has counted against the submits of one call."""
 
     queue: str
-    waiting_sizes: dict[bytes | None, int]  # the queue's unfinished tasks, by id
+    waiting_sizes: dict[bytes | None, int]  # the tasks that count for the whole queue, by id
+    retrying_sizes: dict[bytes | None, int]  # the retries of the call's function at its start
     dead_size: int  # the dead letters of the call's function at its start
     size_max: int  # the lowest `queue_bytes_threshold` during the call
 
@@ -50,15 +51,18 @@ class Refusals:
     def watching(self, tasks: list[NewTask]) -> Iterator[Use]:
         """Follows the use during a call that submits tasks of one function."""
         first = tasks[0]
-        use = Use(first.queue, {}, 0, self._machine.settings.queue_bytes_threshold)
+        use = Use(first.queue, {}, {}, 0, self._machine.settings.queue_bytes_threshold)
         self._calls.append(use)
         self._undecided.update({task.id: task for task in tasks})
         for task in self._undecided.values():
             self._add(task)
         for kept in self._ledger.kept.values():
-            if kept.died_ms is None:
+            is_own = (kept.task.queue, kept.task.name) == (first.queue, first.name)
+            if kept.died_ms is None and not kept.is_retrying:
                 self._add(kept.task, only=use)
-            elif (kept.task.queue, kept.task.name) == (first.queue, first.name):
+            elif is_own and kept.is_retrying:
+                use.retrying_sizes[kept.task.id] = _size_of(kept.task)
+            elif is_own:
                 use.dead_size += _size_of(kept.task)
         try:
             yield use
@@ -77,27 +81,30 @@ class Refusals:
             return
         counts = self._world.counts
         counts["accepted beside a full queue"] += self._is_full_elsewhere(task.queue)
-        others_dead_size = sum(
-            _size_of(kept.task)
+        others = [
+            kept
             for kept in self._ledger.kept.values()
-            if kept.died_ms is not None
-            and kept.task.queue == task.queue
-            and kept.task.name != task.name
-        )
+            if kept.task.queue == task.queue and kept.task.name != task.name
+        ]
+        counts["accepted beside retries"] += sum(kept.is_retrying for kept in others) >= DEPTH_MAX
+        others_dead_size = sum(_size_of(kept.task) for kept in others if kept.died_ms is not None)
         size_max = self._machine.settings.queue_bytes_threshold
         counts["accepted beside dead letters"] += others_dead_size + _size_of(task) > size_max
 
     def check_refusal(self, task: NewTask, use: Use, refusal: Refusal) -> None:
         """Checks a refusal for lack of room."""
-        waiting_size = sum(use.waiting_sizes.values())
-        if len(use.waiting_sizes) > DEPTH_MAX or waiting_size > use.size_max:
+        sizes = use.waiting_sizes | use.retrying_sizes
+        waiting_size = sum(sizes.values())
+        if len(use.waiting_sizes) > DEPTH_MAX or sum(use.waiting_sizes.values()) > use.size_max:
             self._world.counts["refused for a full queue"] += 1
+        elif len(sizes) > DEPTH_MAX or waiting_size > use.size_max:
+            self._world.counts["refused for retries"] += 1
         elif waiting_size + use.dead_size > use.size_max:
             self._world.counts["refused for dead letters"] += 1
         else:
             self._world.violate(
                 f"own share: {task.name} was refused, although {task.queue} had at most"
-                f" {len(use.waiting_sizes)} tasks of {waiting_size} bytes, and the function"
+                f" {len(sizes)} tasks of {waiting_size} bytes, and the function"
                 f" {use.dead_size} dead bytes: {refusal.message}"
             )
 

@@ -4,6 +4,7 @@ Only the leader reports them. The number of time series is bounded, so only the 
 the task names with the largest dead letters have one.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from heapq import nlargest
 from operator import itemgetter
@@ -13,12 +14,13 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from cluster.server.requests.replica import ReplicaPort
 from taskq.limits import WEBHOOK_QUEUE
 from taskq.machine.live.state import State
+from taskq.machine.live.usage import Failed
 from taskq.machine.rules import legacy
 from taskq.machine.rules.capacity import backlog_of
 
 QUEUE_COUNT_SHOWN = 200
 NAME_COUNT_SHOWN = 100
-# The number of task names with dead letters that a scrape reads. This takes a few milliseconds.
+# The number of task names with failed tasks that a scrape reads. This takes a few milliseconds.
 _NAME_COUNT_READ = 5_000
 # The label for the sum of all queues, to which the limits apply at feature level 6.
 ALL_QUEUES_LABEL = "*"
@@ -36,10 +38,10 @@ class CapacityMetrics:
         if not replica.is_leader() or replica.unavailable() is not None:
             return
         state = replica.machine.state
-        dead_sizes = state.usage.dead_sizes(_NAME_COUNT_READ)
+        failing = state.usage.list_failed(_NAME_COUNT_READ)
 
         if state.usage.is_complete:
-            ratios = _ratios_of_queues(state, dead_sizes)
+            ratios = _ratios_of_queues(state, failing)
         else:
             ratios = {ALL_QUEUES_LABEL: _ratio_of_cluster(state)}
         help_text = "The used fraction of the limit that a queue is closest to. At 1, it refuses."
@@ -50,24 +52,28 @@ class CapacityMetrics:
 
         help_text = "Size of the dead letters of a task name, with their steps and output."
         dead = GaugeMetricFamily("tq_task_name_dead_bytes", help_text, labels=["queue", "name"])
-        for queue, name, size in nlargest(NAME_COUNT_SHOWN, dead_sizes, key=itemgetter(2)):
-            dead.add_metric([queue, name], size)
+        largest = nlargest(NAME_COUNT_SHOWN, failing, key=lambda entry: entry[2].dead_size)
+        for queue, name, failed in largest:
+            if failed.dead_size:
+                dead.add_metric([queue, name], failed.dead_size)
         yield dead
 
 
-def _ratios_of_queues(state: State, dead_sizes: list[tuple[str, str, int]]) -> dict[str, float]:
-    """Returns each queue's used capacity, for its task name with the largest dead letters."""
+def _ratios_of_queues(state: State, failing: list[tuple[str, str, Failed]]) -> dict[str, float]:
+    """Returns each queue's used capacity, for the task name that is closest to a refusal."""
     settings = state.settings
-    largest_dead: dict[str, int] = {}
-    for name, _, size in dead_sizes:
-        largest_dead[name] = max(size, largest_dead.get(name, 0))
+    own_counts: Counter[str] = Counter()  # the highest of any task name, by queue
+    own_sizes: Counter[str] = Counter()
+    for name, _, failed in failing:
+        own_counts[name] = max(own_counts[name], failed.retrying_count)
+        own_sizes[name] = max(own_sizes[name], failed.dead_size + failed.retrying_size)
     ratios = {}
     for name, queue in state.queues.by_name.items():
         depth, waiting_size = backlog_of(state, queue)
         ratios[name] = max(
-            depth / settings.queue_depth_threshold,
+            (depth + own_counts[name]) / settings.queue_depth_threshold,
             queue.delayed / settings.delayed_count_max,
-            (waiting_size + largest_dead.get(name, 0)) / settings.queue_bytes_threshold,
+            (waiting_size + own_sizes[name]) / settings.queue_bytes_threshold,
         )
     ratios.pop(WEBHOOK_QUEUE, None)  # Deliveries have other limits, and are never refused.
     return ratios

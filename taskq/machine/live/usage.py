@@ -4,16 +4,16 @@ A queue's record has the counts of its waiting tasks (`Queue.waiting_size`, `del
 This module stores the rest:
 
     +                      the progress of counting the tasks from before level 7
-    + <queue> 00 <name>    the bytes of a task name's dead letters, with their steps and output
+    + <queue> 00 <name>    the `Failed` tasks of a task name
 
-A name has a record only while it has dead letters. The number of names is not limited, so only a
+A name has a record only while it has such tasks. The number of names is not limited, so only a
 few records are cached.
 
 After an upgrade, `rules/capacity.py` gradually counts the existing tasks in order of id. A task
 changes the counts only if `Usage.covers` it.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
@@ -23,8 +23,19 @@ from taskq.machine.store.task import Task
 _CACHED_COUNT_MAX: Final = 1_024
 
 
-def dead_size_key(queue: str, name: str) -> bytes:
-    """Returns the key of a task name's dead bytes."""
+class Failed(NamedTuple):
+    """The tasks of one name that count only against new tasks of that name."""
+
+    dead_size: int = 0  # the bytes of its dead letters, with their steps and output
+    retrying_count: int = 0  # its tasks that wait for a retry, except workflows that have begun
+    retrying_size: int = 0  # their bytes
+
+
+NONE_FAILED: Final = Failed()
+
+
+def failed_key(queue: str, name: str) -> bytes:
+    """Returns the key of a task name's record."""
     return keys.USAGE + queue.encode() + b"\0" + name.encode()
 
 
@@ -33,21 +44,21 @@ def decode_counted_to(record: bytes | None) -> bytes | None:
     return b"" if record is None else unpack(record)[0]
 
 
-def decode_dead_size(record: bytes | None) -> int:
+def decode_failed(record: bytes | None) -> Failed:
     """Decodes the record of a task name."""
-    return 0 if record is None else int(unpack(record)[0])
+    return NONE_FAILED if record is None else Failed(*unpack(record))
 
 
 class Usage:
-    """Knows which tasks are counted, and the size of each task name's dead letters."""
+    """Knows which tasks are counted, and the failed tasks of each task name."""
 
-    __slots__ = ("_dead_sizes", "_view", "counted_to", "discarded_count")
+    __slots__ = ("_failed", "_view", "counted_to", "discarded_count")
 
     def __init__(self, view: View) -> None:
         self._view = view
         # Tasks with a greater id are not counted. None means that all tasks are counted.
         self.counted_to = decode_counted_to(view.get(keys.USAGE))
-        self._dead_sizes: dict[bytes, int] = {}  # a cache of the records, by key
+        self._failed: dict[bytes, Failed] = {}  # a cache of the records, by key
         # The number of failed webhook deliveries that were not kept as dead letters. The node reads
         # and clears it. It is not replicated, so command handlers must never depend on it.
         self.discarded_count = 0
@@ -67,35 +78,46 @@ class Usage:
         self.counted_to = last_id
         self._view.put(keys.USAGE, pack(last_id))
 
-    def dead_size(self, queue: str, name: str) -> int:
-        """Returns the bytes of the dead letters with this name in a queue."""
-        return self._read(dead_size_key(queue, name))
+    def failed(self, queue: str, name: str) -> Failed:
+        """Returns the failed tasks with this name in a queue."""
+        return self._read(failed_key(queue, name))
 
     def add_dead_size(self, task: Task, growth: int) -> None:
         """Adds `growth`, which may be negative, to the dead bytes of a task's name."""
-        if not growth or not self.covers(task.id):
-            return
-        key = dead_size_key(task.queue, task.name)
-        size = self._read(key) + growth
-        self._dead_sizes[key] = size
-        if size:
-            self._view.put(key, pack(size))
-        else:
+        if growth and self.covers(task.id):
+            self._add(task, growth, 0, 0)
+
+    def add_retrying(self, task: Task, count: int, size: int) -> None:
+        """Adds to the retrying tasks of a covered task's name. The numbers may be negative."""
+        self._add(task, 0, count, size)
+
+    def _add(self, task: Task, dead_size: int, retrying_count: int, retrying_size: int) -> None:
+        key = failed_key(task.queue, task.name)
+        earlier = self._read(key)
+        failed = Failed(
+            earlier.dead_size + dead_size,
+            earlier.retrying_count + retrying_count,
+            earlier.retrying_size + retrying_size,
+        )
+        self._failed[key] = failed
+        if failed == NONE_FAILED:
             self._view.delete(key)
+        else:
+            self._view.put(key, pack(*failed))
 
-    def _read(self, key: bytes) -> int:
-        size = self._dead_sizes.get(key)
-        if size is None:
-            if len(self._dead_sizes) >= _CACHED_COUNT_MAX:
-                self._dead_sizes.clear()
-            size = decode_dead_size(self._view.get(key))
-            self._dead_sizes[key] = size
-        return size
+    def _read(self, key: bytes) -> Failed:
+        failed = self._failed.get(key)
+        if failed is None:
+            if len(self._failed) >= _CACHED_COUNT_MAX:
+                self._failed.clear()
+            failed = decode_failed(self._view.get(key))
+            self._failed[key] = failed
+        return failed
 
-    def dead_sizes(self, count: int) -> list[tuple[str, str, int]]:
-        """Returns (queue, name, bytes) for the first `count` task names that have dead letters."""
-        found: list[tuple[str, str, int]] = []
+    def list_failed(self, count: int) -> list[tuple[str, str, Failed]]:
+        """Returns (queue, name, tasks) for the first `count` task names that have failed tasks."""
+        found: list[tuple[str, str, Failed]] = []
         for key, record in self._view.scan(keys.USAGE, keys.USAGE, count):
             queue, _, name = key[1:].decode().partition("\0")
-            found.append((queue, name, decode_dead_size(record)))
+            found.append((queue, name, decode_failed(record)))
         return found

@@ -57,7 +57,7 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     9 ...                          suspended workflows by what they wait for (`wait_index.py`)
     A <queue> 00 <name>            the counts and run times of a task name (`live/names.py`)
     B                              the progress of adding older tasks to `A`
-    + ...                          the bytes of each task name's dead letters (`live/usage.py`)
+    + ...                          each task name's retries and dead letters (`live/usage.py`)
 """
 
 from struct import Struct

@@ -4,10 +4,11 @@ Each queue has the same three limits, which together are its *share* of the clus
 
     delayed_max              its tasks that are scheduled far ahead
     queue_depth_threshold    its other waiting tasks
-    queue_bytes_threshold    the bytes of both, plus the dead letters of the new task's own name
+    queue_bytes_threshold    the bytes of both, and of its dead letters
 
-A full queue therefore affects no other queue, and the dead letters of a function stop only that
-function. Workflows that have begun or are held back do not count, because they have other limits.
+Dead letters and the tasks that wait for a retry count only against new tasks of their own name.
+A full queue therefore affects no other queue, and a failing function stops only itself. Workflows
+that have begun or are held back do not count, because they have other limits.
 
 A redrive is never refused for lack of room. It stores nothing new, and is the remedy for too many
 dead letters. A worker may ask to exceed the two numbers (`PAST_CAPS`), because it may be the only
@@ -26,6 +27,7 @@ from taskq.limits import MIB, WEBHOOK_QUEUE
 from taskq.machine.live.moves import count_waiting
 from taskq.machine.live.queue import ALL_QUEUES, Queue
 from taskq.machine.live.state import State
+from taskq.machine.live.usage import NONE_FAILED
 from taskq.machine.rules import legacy
 from taskq.machine.store.task import (
     DEAD,
@@ -87,28 +89,34 @@ def _shortage(
     depth = 0
     delayed_count = 0
     waiting_size = 0
-    dead_size = 0
+    own = NONE_FAILED
     if queue is not None:
         depth, waiting_size = backlog_of(state, queue)
         delayed_count = queue.delayed
-        if queue.by_state.dead:
-            dead_size = state.usage.dead_size(queue_name, name)
+        if queue.by_state.dead or queue.by_state.retrying:
+            own = state.usage.failed(queue_name, name)
     if count is not None:
         if delayed and delayed_count + count > settings.delayed_count_max:
             return refusal_text.delayed_text(queue_name, settings.delayed_count_max)
-        if not delayed and depth + count > settings.queue_depth_threshold:
-            return refusal_text.depth_text(queue_name, settings.queue_depth_threshold)
+        count_max = settings.queue_depth_threshold
+        if not delayed and depth + own.retrying_count + count > count_max:
+            if own.retrying_count > depth and count <= count_max:
+                return refusal_text.retrying_count_text(queue_name, name, count_max)
+            return refusal_text.depth_text(queue_name, count_max)
     size_max = settings.queue_bytes_threshold
-    if waiting_size + dead_size + size <= size_max:
+    own_size = own.dead_size + own.retrying_size
+    if waiting_size + own_size + size <= size_max:
         return ""
-    if dead_size > waiting_size and size <= size_max:
-        return refusal_text.dead_letters_text(queue_name, name, size_max)
-    return refusal_text.waiting_bytes_text(queue_name, size_max)
+    if own_size <= waiting_size or size > size_max:
+        return refusal_text.waiting_bytes_text(queue_name, size_max)
+    if own.retrying_size > own.dead_size:
+        return refusal_text.retrying_bytes_text(queue_name, name, size_max)
+    return refusal_text.dead_letters_text(queue_name, name, size_max)
 
 
 def backlog_of(state: State, queue: Queue) -> tuple[int, int]:
-    """Returns what a queue has of `queue_depth_threshold`, and of `queue_bytes_threshold`."""
-    depth = queue.by_state.waiting - queue.begun - queue.delayed
+    """Returns the number and the bytes of a queue's tasks that count against every name."""
+    depth = queue.by_state.ready + queue.by_state.scheduled - queue.begun - queue.delayed
     if not state.step_counts.is_used:
         return depth, queue.waiting_size
     held_count, held_size = state.flow.held(state, queue.name)
@@ -123,7 +131,7 @@ def is_surplus_delivery(state: State, task: Task) -> bool:
     if task.queue != WEBHOOK_QUEUE or state.lacks(levels.QUEUE_SHARES):
         return False
     size_max = state.settings.queue_bytes_threshold // WEBHOOK_SHARE_DIVISOR
-    return state.usage.dead_size(task.queue, task.name) + task.size > size_max
+    return state.usage.failed(task.queue, task.name).dead_size + task.size > size_max
 
 
 def has_uncounted(state: State) -> bool:
@@ -161,7 +169,7 @@ def _count(state: State, task: Task) -> int:
         count_dead(state, task)
     elif task.state in WAITING_STATES:
         queue = state.queues.of(task)
-        count_waiting(queue, task, 1, task.size)
+        count_waiting(state, queue, task, task.state, 1, task.size)
         queue.delayed += 1 if task.delayed_size else 0
         queue.touch()
     return task.head_size

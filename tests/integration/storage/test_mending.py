@@ -33,7 +33,7 @@ from taskq.commands import (
     TaskResult,
 )
 from taskq.levels import LEVEL_FLOOR, LEVEL_MAX
-from taskq.machine.live.usage import dead_size_key
+from taskq.machine.live.usage import failed_key
 from taskq.machine.mending.ending import PAYLOAD_LOST_REASON
 from taskq.machine.mending.workflows import CHILD_LOST_ERROR, STEPS_LOST_REASON
 from taskq.machine.records import keys
@@ -308,7 +308,7 @@ def test_a_recount_restores_the_dead_bytes_of_a_workflow(broker):
     [run] = broker.claim()
     broker.apply(PutSteps(run.task_id, run.token, [StepResult("charge", value=bytes(500))]))
     broker.apply(TaskResult(run.task_id, run.token, False, error="oops", retry=False))
-    key = dead_size_key("q", "")
+    key = failed_key("q", "")
     before = broker.record(key)
     broker.shorten_log()
     broker.overwrite(keys.USAGE + b"q")

@@ -3,7 +3,7 @@
 import pytest
 
 from taskq import commands, levels
-from taskq.machine.live.usage import dead_size_key
+from taskq.machine.live.usage import Failed, failed_key
 from taskq.machine.machine import Machine
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
@@ -67,8 +67,10 @@ def test_older_tasks_are_counted_in_bounded_portions(older):
 
     state = older.machine.state
     queues = state.queues.by_name.values()
-    assert sum(queue.waiting_size for queue in queues) == older.stats().waiting_size
-    assert sum(size for *_, size in state.usage.dead_sizes(10)) == older.stats().dead_size
+    failing = [failed for *_, failed in state.usage.list_failed(10)]
+    retrying_size = sum(failed.retrying_size for failed in failing)
+    assert sum(queue.waiting_size for queue in queues) + retrying_size == older.stats().waiting_size
+    assert sum(failed.dead_size for failed in failing) == older.stats().dead_size
     assert state.queues.find("later").delayed == 1
     assert state.queues.find("q").begun == 1
 
@@ -101,7 +103,9 @@ def test_a_backlog_in_pages_is_counted_while_it_changes(older, monkeypatch):
         older.fill(4)
 
     check_whole(older.view)
-    assert older.machine.state.queues.find("q").waiting_size == older.stats().waiting_size
+    state = older.machine.state
+    retrying_size = state.usage.failed("q", "").retrying_size
+    assert state.queues.find("q").waiting_size + retrying_size == older.stats().waiting_size
 
 
 def test_the_limits_of_the_whole_cluster_apply_until_all_tasks_are_counted(older):
@@ -153,11 +157,20 @@ def test_the_check_of_a_state_finds_wrong_dead_bytes(cluster, name, error):
     workflow = cluster.start()
     cluster.put(workflow, "first")
     cluster.bury(workflow)
-    wrong_size = cluster.machine.state.usage.dead_size("q", name) + error
+    wrong_size = cluster.machine.state.usage.failed("q", name).dead_size + error
 
-    (mistake,) = mistakes_in(cluster.view.values | {dead_size_key("q", name): pack(wrong_size)})
+    (mistake,) = mistakes_in(cluster.view.values | {failed_key("q", name): pack(wrong_size)})
 
     assert "dead bytes" in mistake
+
+
+@pytest.mark.parametrize("wrong", [Failed(retrying_count=1), Failed(retrying_size=1)])
+def test_the_check_of_a_state_finds_wrong_retries(cluster, wrong):
+    cluster.submit()
+
+    (mistake,) = mistakes_in(cluster.view.values | {failed_key("q", ""): pack(*wrong)})
+
+    assert "retries" in mistake
 
 
 @pytest.mark.pure

@@ -168,7 +168,7 @@ def test_dead_letters_make_room_when_their_retention_ends(cluster):
 
     cluster.do(commands.Retain())
 
-    assert cluster.machine.state.usage.dead_sizes(10) == []
+    assert cluster.machine.state.usage.list_failed(10) == []
 
 
 def test_a_redrive_succeeds_in_a_full_queue_and_then_counts_as_waiting(cluster):
@@ -190,15 +190,15 @@ def test_the_steps_and_output_of_a_dead_letter_count_even_if_they_grow_later(clu
     cluster.put(run, children=[cluster.child("part")])
     cluster.bury(run)
     usage = cluster.machine.state.usage
-    size_at_death = usage.dead_size("q", "flow")
+    size_at_death = usage.failed("q", "flow").dead_size
 
     cluster.finish(cluster.run("children"), bytes(5_000))
 
     assert size_at_death > 2_000
-    assert usage.dead_size("q", "flow") >= size_at_death + 5_000
-    assert usage.dead_size("q", "flow") == cluster.stats().dead_size
+    assert usage.failed("q", "flow").dead_size >= size_at_death + 5_000
+    assert usage.failed("q", "flow").dead_size == cluster.stats().dead_size
     cluster.do(commands.RedriveDead([run.task_id]))
-    assert usage.dead_size("q", "flow") == 0
+    assert usage.failed("q", "flow").dead_size == 0
 
 
 def test_a_parent_waits_only_for_the_queue_of_its_children(cluster):

@@ -45,6 +45,24 @@ async def test_each_queue_shows_the_limit_that_it_is_closest_to():
     assert dead_size == value(found, "tq_dead_letter_bytes")
 
 
+@pytest.mark.parametrize(("payload_size", "ratio"), [(0, 0.75), (30_000, 0.91)])
+async def test_a_queue_shows_the_retries_of_only_its_fullest_function(payload_size, ratio):
+    rig = Rig()
+    configure(rig, queue_depth_threshold=4, queue_bytes_threshold=100_000)
+    peer = rig.peer()
+    options = {"payload": bytes(payload_size), "backoff_ms": 60_000}
+    for number, name in enumerate(["hook", "hook", "sms"], start=1):
+        peer.ask(submit(number, name=name, **options))
+        (task,) = peer.ask(claim(number)).tasks
+        peer.ask(commands.TaskResult(task.task_id, task.token, False, None, "boom"))
+    peer.ask(submit(4, name="mail", **options))
+
+    found = await scrape(rig)
+
+    assert value(found, USED, queue="q") == pytest.approx(ratio, abs=0.01)
+    assert "tq_task_name_dead_bytes" not in {name for name, _ in found}
+
+
 async def test_one_series_stands_for_all_queues_while_they_share_the_limits():
     rig = Rig()
     configure(rig, queue_depth_threshold=4)
