@@ -49,6 +49,7 @@ class Load:
         self._producer_count = 0
         self._is_drained = False
         self._roots: dict[bytes, str] = {}  # their labels
+        self._limited: set[bytes] = set()  # the roots that have a total timeout
         self._redriven: set[str] = set()  # labels of roots
         self._forced: set[str] = set()
         self._signal_count = 0
@@ -91,6 +92,7 @@ class Load:
             # A full cluster refuses the task.
             if _is_accepted(await ask(Enqueue([task]))):
                 self._roots[task_id] = label
+                self._limited.add(task_id)
                 self._cancelled.add(task_id)  # it may end without a run, as a cancelled one does
                 await self._watch_timeout(ask, task_id, before.elapsed_ms + timeout_ms)
             await asyncio.sleep(chance.uniform(0, 4 * SUBMIT_SECS))
@@ -133,14 +135,19 @@ class Load:
         failed = [run for run in runs if getattr(run.report, "retry", True) is False]
         going = [run for run in runs if not run.has_ended_task] or runs
         parents = [run for run in going if getattr(run.report, "ended", 0)]
+        stopped = [
+            run
+            for run in runs
+            if run.task_id in self._limited and getattr(run.report, "cancelled", False)
+        ]
         drawn = chance.random()
         if drawn < (0.15 if parents else 0.04):
             run, force = chance.choice(parents or going), chance.random() < 0.15
             self._forced |= {run.label} if force else set()
             self._cancelled.add(run.task_id)
             await ask(CancelTask(run.task_id, force))
-        elif drawn < 0.25 and failed:
-            run = chance.choice(failed)
+        elif drawn < 0.25 and (failed or stopped):
+            run = chance.choice(failed + stopped)
             self._redriven.add(run.label)
             step = chance.choice(["", *[name for name, _ in run.trace]])
             rewind = RedriveFrom(run.task_id, step, chance.randbytes(16))
@@ -233,6 +240,8 @@ class Load:
                 continue
             if view.reason.startswith(INTERRUPTED_PREFIX):
                 self._account.note("at most once, interrupted")
+            elif view.reason.startswith(TIMED_OUT_PREFIX):
+                continue  # It was running when its workflow timed out.
             elif not run.block:  # a leaf with a block fails on purpose
                 found.append(f"{run.label} is dead: {view.reason}")
         return found

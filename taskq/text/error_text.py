@@ -89,9 +89,11 @@ _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
 # Captures the line number at the end of such a frame.
 _POSITION = re.compile(r":([0-9]{1,9})(?::[0-9]+)?\)?(?: \{)?$")
-# Matches the start of the reasons from `timed_out_text` and `interrupted_text`.
+# The reason of a child that has timed out together with its parent.
+PARENT_TIMED_OUT = "total_timeout of its workflow ran out"
+# Matches the start of that reason, and of those from `timed_out_text` and `interrupted_text`.
 _ENDED_BY_CLUSTER = re.compile(
-    r"total_timeout of [0-9]+ ms ran out|not run again \(at_most_once\): "
+    r"total_timeout of (?:[0-9]+ ms|its workflow) ran out|not run again \(at_most_once\): "
 )
 _LIBRARY = re.compile(r"node_modules|(?:site|dist)-packages|/lib/python3|^(?:node:|internal/|<)")
 
@@ -327,6 +329,10 @@ def summary(error: str) -> str:
 def interrupted_text(how: str) -> str:
     """Returns why a task with `at_most_once` is dead. `how` says what has ended its run."""
     return f"not run again (at_most_once): {how}, and its work may or may not be done"
+
+
+# The reason of a task with `at_most_once` that a restore or a recovery has ended.
+ENDED_BY_RESTORE = interrupted_text("the cluster has continued from older data")
 
 
 def timed_out_text(total_timeout_ms: int) -> str:

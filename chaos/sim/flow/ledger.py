@@ -121,7 +121,7 @@ class Ledger:
 
     def _redriven(self, task_id: bytes, now: int) -> None:
         self._tasks[task_id].slot_token = 0
-        self._total_timeouts.restart(self._tasks[task_id])
+        self._total_timeouts.remove(self._tasks[task_id])
         self._tasks[task_id].may_run = True
         if task_id not in self.unfinished:
             self._tasks[task_id].since_ms = now

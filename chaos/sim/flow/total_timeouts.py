@@ -20,10 +20,9 @@ class TotalTimeouts:
         self._deadlines: dict[bytes, int] = {}
         self._redriven: set[bytes] = set()
 
-    def restart(self, task: Known) -> None:
-        """Starts the time of a redriven task again. At level 6, a redrive removes the option."""
-        if self._machine.level < DEAD_AFTER_TOTAL_TIMEOUT:
-            task.terms = {name: text for name, text in task.terms.items() if name != _TERM}
+    def remove(self, task: Known) -> None:
+        """Removes the option from a redriven task."""
+        task.terms = {name: text for name, text in task.terms.items() if name != _TERM}
         self._deadlines.pop(task.id, None)
         self._redriven.add(task.id)
 

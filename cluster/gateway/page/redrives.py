@@ -1,12 +1,12 @@
 """Tells the web UI what redrives of a workflow from a step would repeat."""
 
 from functools import partial
-from uuid import UUID
 
 from cluster.gateway.page.asking import Asker, Params, id_of
 from taskq.client.views import task_details
+from taskq.commands import DescribeTask
 from taskq.results import TaskDetails
-from taskq.workflows.shown.redrives import may_need_advice, read_advice, read_work
+from taskq.workflows.shown.redrives import has_timed_out, may_need_advice, read_advice, read_work
 
 
 async def advice(asker: Asker, details: TaskDetails) -> dict[str, object] | None:
@@ -25,5 +25,6 @@ async def advice(asker: Asker, details: TaskDetails) -> dict[str, object] | None
 
 async def consequences(asker: Asker, params: Params) -> dict[str, object]:
     """Describes a redrive of the workflow `id` from `step`."""
-    work = await read_work(asker.ask, UUID(bytes=id_of(params.get("id", ""))))
+    status = task_details(await asker.ask(DescribeTask(id_of(params.get("id", "")))))
+    work = await read_work(asker.ask, status.id, has_timed_out=has_timed_out(status))
     return {"consequences": work.consequences(params.get("step", ""))}

@@ -5,7 +5,8 @@ now, may have run in the former cluster. Entries at the end of the new log make 
 tasks, before the node serves any request.
 
 A task that was running needs no entry. Its worker may still report the outcome. Otherwise its lease
-expires, and the task is not run again.
+expires, and the task is not run again. A running child gets an entry nevertheless, because its
+parent would take that expiry for a failure, and compensate.
 """
 
 import json
@@ -23,7 +24,7 @@ from taskq.levels import DEAD_AFTER_RESTORE, RELEASED_LEVELS
 from taskq.machine.catalogue.memory import DEFINITION, full_name
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.record import unpack
-from taskq.machine.store.task import BEGUN, BY_ELAPSED, WAITING_STATES, Task
+from taskq.machine.store.task import BEGUN, BY_ELAPSED, LEASED, WAITING_STATES, Task
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnIds, InternalAction
 
 # Receives a text that explains why the feature level must be raised. Returns whether it may be.
@@ -79,7 +80,7 @@ class DueTasks:
 class _Waiting(NamedTuple):
     id: bytes
     due_clock: int
-    due_ms: int  # 0 if the task is ready, or waits for another task with its unique key
+    due_ms: int  # 0 if the task is ready, runs, or waits for another task with its unique key
 
 
 class DueTaskSearch:
@@ -100,7 +101,8 @@ class DueTaskSearch:
 
     def take_task(self, task: Task) -> None:
         """Processes a task that `Account` has found in the records."""
-        if task.state not in WAITING_STATES or task.steps & BEGUN:
+        is_running_child = task.state == LEASED and bool(task.parent)
+        if not (task.state in WAITING_STATES or is_running_child) or task.steps & BEGUN:
             return
         if task.runs_at_most_once or full_name(task.queue, task.name) in self._functions:
             self._waiting.append(_Waiting(task.id, task.due_clock, task.due_ms))

@@ -35,6 +35,9 @@ def dead_letter_text(document: dict[str, Any]) -> str:
     text = (
         f"{counted(document['dead_letters'], 'task')} with at_most_once may have run already, and"
         " will be in the dead letters. Check which work was done, and redrive only the rest."
+        " A workflow keeps waiting for such a child. If the child's work was done, end the workflow"
+        " with `taskq cancel ID --force` before you delete the child. Otherwise the deletion makes"
+        " the workflow fail, and run its undos."
     )
     if document["level_raised"]:
         text += f" For this, the feature level is raised to {DEAD_AFTER_RESTORE}."

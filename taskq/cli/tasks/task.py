@@ -316,7 +316,7 @@ def _workflow_fields(status: TaskStatus) -> Iterator[tuple[str, str]]:
     elif is_dead and status.redrive_from:
         yield "to run again", redrive_command(status.id, status.redrive_from)
     elif has_timed_out(status):
-        yield "to run again", f"{redrive_command(status.id, '')}, or --from STEP"
+        yield "to continue", f"taskq dead redrive {status.id}"
 
 
 def _attempts_table(status: TaskStatus) -> RenderableType:

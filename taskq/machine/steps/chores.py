@@ -28,7 +28,7 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import answers, handing_on, kept_keys, mailbox, signals, undo_log
+from taskq.machine.steps import answers, handing_on, kept_keys, mailbox, signals, timeouts, undo_log
 from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -153,12 +153,13 @@ def _sweep(state: State, head: StepsHead) -> bool:
     compensation if the workflow created it after receiving a cancellation.
     """
     if head.sweep and head.open_children:
+        is_timeout = head.sweep == SPARING and _is_timing_out(state, head)
         for _, step in _next_steps(state.memory(Workflows), head):
             # `cancel_point` is the position at which the cancellation was received, or 0.
             # `made` is the position at which the step was created.
             is_compensation = 0 < head.cancel_point < step.made
             if head.sweep != SPARING or not is_compensation:
-                _cancel_child(state, head, step, head.sweep)
+                _cancel_child(state, head, step, head.sweep, is_timeout=is_timeout)
         if head.cursor:
             return False
     elif head.sweep:
@@ -167,7 +168,15 @@ def _sweep(state: State, head: StepsHead) -> bool:
     return True
 
 
-def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -> None:
+def _is_timing_out(state: State, head: StepsHead) -> bool:
+    """Returns whether a workflow's cancellation is due to a total timeout."""
+    task = state.tasks.load(head.id) if head.cancel else None
+    return task is not None and task.is_timing_out and state.runs(levels.DEAD_AFTER_TOTAL_TIMEOUT)
+
+
+def _cancel_child(
+    state: State, head: StepsHead, step: StoredStep, sweep: int, *, is_timeout: bool = False
+) -> None:
     """Cancels the unfinished child of a step. A `SPARING` sweep skips a shielded child."""
     if step.outcome or step.child_id is None:
         return
@@ -179,7 +188,11 @@ def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -
         and SHIELDED_HEADER in child.headers
         and state.runs(levels.SHIELDED_CHILDREN)
     )
-    if not is_spared:
+    if is_spared:
+        return
+    if is_timeout:
+        timeouts.stop_child(state, head, step, child)
+    else:
         cancel(state, child, force=sweep == BY_FORCE)
 
 

@@ -20,6 +20,7 @@ from taskq.machine.steps.records import (
     CHILD,
     CHORE,
     ERASURE,
+    FATAL_RUNS_MAX,
     FUNCTION,
     HEAD,
     LOOK,
@@ -244,7 +245,7 @@ class Workflows:
         count_step_bytes(state, head, growth)
 
     def change(self, state: State, head: StepsHead, step: StoredStep, **fields: Any) -> None:
-        """Updates a signal or an open timer without changing its position.
+        """Updates a signal or an open step without changing its position.
 
         Workers do not reload the step, so use this only for fields that they do not read.
         """
@@ -314,6 +315,14 @@ class Workflows:
         if head.open_children:
             head.sweep = max(head.sweep, sweep)  # A higher value is a stricter cancellation.
             self.add_chore(state, head)
+
+
+def drop_marked(state: State, head: StepsHead, mark: int) -> None:
+    """Invalidates the steps whose `marked_by` is `mark`, so that the next run repeats them."""
+    if len(head.fatal_runs) == FATAL_RUNS_MAX and state.runs(levels.SAFE_REDRIVES):
+        head.same_key_drops += 1
+    head.fatal_runs = [*head.fatal_runs, mark][-FATAL_RUNS_MAX:]
+    head.generation += 1
 
 
 def count_step_bytes(state: State, head: StepsHead, growth: int) -> None:

@@ -29,7 +29,7 @@ from taskq.machine.steps.lingering import may_linger
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import LOOK, ROOM, SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
-from taskq.machine.steps.signals import awaits_redrive, is_unread
+from taskq.machine.steps.signals import awaits_redrive, is_in_doubt, is_unread
 from taskq.machine.store.task import (
     BEGUN,
     BY_WALL,
@@ -38,6 +38,7 @@ from taskq.machine.store.task import (
     SUSPENDED,
     Task,
     no_task,
+    shown,
 )
 from taskq.messages.steps import (
     ROOM_NOTE,
@@ -63,6 +64,8 @@ _PAGE_SIZE: Final = 2 * MIB
 _FUNCTION_KINDS: Final = ("step", "child")
 # The maximum number of waiting lists that are searched for a parent that waits for room.
 _WAITING_LISTS_SEEN_MAX: Final = 50
+# The maximum number of open children that are searched for a dead letter.
+_CHILDREN_SEEN_MAX: Final = 20
 
 
 def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPage | Refusal:
@@ -346,6 +349,7 @@ def why_suspended(state: State, task: Task) -> Cause | None:
         since_wall_ms=task.moved_wall,
         until_wall_ms=pause_wall_ms or _due_wall_ms(state, timer),
         used=head.open_children,
+        error=_doubt_of_children(state, head),
         note=head.note,
     )
     bound = _awaited_bound(state, task) if head.note == ROOM_NOTE else None
@@ -353,6 +357,21 @@ def why_suspended(state: State, task: Task) -> Cause | None:
     if bound is None or refusal is None:
         return cause
     return cause._replace(held_by=bound.queue, error=refusal.message)
+
+
+def _doubt_of_children(state: State, head: StepsHead) -> str:
+    """Names a child whose outcome an operator must decide after a restore, or returns ""."""
+    if not (head.open_children and state.counters.by_state.dead):
+        return ""
+    prefix = child_key(head.id, b"")
+    for key, _ in state.view.scan(prefix, None, min(head.open_children, _CHILDREN_SEEN_MAX)):
+        child = state.tasks.load(key[len(prefix) :])
+        if child is not None and is_in_doubt(state, child):
+            return (
+                f"its child {shown(child.id)} may have run before a restore, and is a dead letter."
+                " A redrive runs that child, and deleting it fails it"
+            )
+    return ""
 
 
 def _awaited_bound(state: State, task: Task) -> Bound | None:

@@ -75,6 +75,11 @@ UNKNOWN: Final = 0  # Marks may be missing, because feature levels below 4 did n
 SEARCHING: Final = 1  # The task has ended, and its steps are being scanned to add the marks.
 KNOWN: Final = 2  # All marks are present.
 
+# The maximum length of `StepsHead.fatal_runs`, which has the tokens of the runs in which a task
+# died. The steps that caused those deaths count as invalid, so a redrive repeats them. If a token
+# is evicted from the list, its run's remaining steps become valid again.
+FATAL_RUNS_MAX: Final = 100
+
 # The kinds of steps that can read a signal.
 _WAIT_KINDS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
 # Matches the value {"signal": "name/key"}. Only the inner string goes to the JSON parser, because
@@ -110,7 +115,8 @@ class StoredStep(NamedTuple):
     child_name: str = ""
     due_clock: int = NO_DUE  # for a timer, the clock that `due_ms` refers to
     due_ms: int = 0
-    # A lease token. If the task dies under that lease, a redrive executes this step again.
+    # A lease token. If the task dies under that lease, a redrive executes this step again. It is
+    # negative for a child that a total timeout has stopped (`timeouts.py`).
     marked_by: int = 0
 
     # Feature level 4 added three fields for signals.

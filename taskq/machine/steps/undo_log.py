@@ -14,6 +14,7 @@ import shlex
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.feature import WorkflowStatus
 from taskq.machine.live.state import State
+from taskq.machine.steps import timeouts
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import CHILD, OK, SPARING, StepsHead, StoredStep, name_key
 from taskq.machine.store.task import (
@@ -149,7 +150,11 @@ def work_was_undone(state: State, task: Task) -> Refusal:
 
 
 def why_step_is_needed(state: State, task: Task) -> Refusal | None:
-    """Refuses a plain redrive of a workflow that may have reversed the work of its steps."""
+    """Refuses a plain redrive of a workflow whose finished steps are not known to stand."""
+    if timeouts.has_only_stopped(state, task):
+        head = state.memory(Workflows).read_head(task.id)
+        assert head is not None, "a workflow without its head"
+        return timeouts.why_too_early(state, head, head.cancel_point)
     if undo_state(state, task) in FINISHED_STATES:
         return work_was_undone(state, task)
     if not task.has_timed_out:
@@ -165,6 +170,8 @@ def status_of(state: State, task: Task) -> WorkflowStatus:
     """Returns the fields of a task's status that describe its undos and how to redrive it."""
     entry = last_entry(state, task)
     redrive_from = entry.redrive_from
+    if redrive_from and timeouts.has_only_stopped(state, task):
+        redrive_from = ""  # The rollback had no undo to run.
     if task.state == DEAD and not redrive_from:
         # If a plain redrive would only raise a stored error again, the last run has left a note
         # among its steps. The note names the step with that error.
@@ -174,5 +181,4 @@ def status_of(state: State, task: Task) -> WorkflowStatus:
             redrive_from = (note.value or b"").decode("utf-8", "ignore")
     # A workflow that completes discards its undos without writing a log entry.
     pending = [] if task.state == COMPLETED else list(entry.pending)
-    has_run_undos = undo_state(state, task) in FINISHED_STATES
-    return WorkflowStatus(pending, redrive_from[:STEP_NAME_SIZE_MAX], has_run_undos)
+    return WorkflowStatus(pending, redrive_from[:STEP_NAME_SIZE_MAX])

@@ -218,7 +218,7 @@ class Task:
     delayed_size: int  # its size if it is scheduled far ahead (`rules/schedule.py`), or 0
     # When its total timeout runs out, or RAN_OUT. It is 0 if the task has no total timeout, has not
     # been ready yet, or has ended or died, except for `died_after_total_timeout`. The index of TTLs
-    # has a key for it if it is positive.
+    # has a key for it if it is positive. A child can get RAN_OUT from the timeout of its parent.
     total_deadline: int
 
     # The task's address if it is stored in a page (`pages/`), or else 0. A head does not store it.
@@ -286,6 +286,16 @@ class Task:
     def is_dead_with_undos(self) -> bool:
         """Whether the task died with pending undos. Such a task waits for an operator."""
         return self.state == DEAD and bool(self.steps & OWES_UNDOS)
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the task is being cancelled, or is rolling back."""
+        return self.cancel_requested or bool(self.steps & (CANCEL_STORED | ROLLS_BACK))
+
+    @property
+    def is_timing_out(self) -> bool:
+        """Whether a total timeout is stopping the task, or has stopped the dead workflow."""
+        return self.total_deadline == RAN_OUT and bool(self.reason)
 
     @property
     def died_after_total_timeout(self) -> bool:

@@ -155,7 +155,7 @@ def total_timeout_of_a_waiting_task_runs_out(log):
     log.advance(100)
 
 
-@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+@reaches(level=6)
 def task_with_a_total_timeout_is_redriven(log):
     run = log.start(terms={"total_timeout_ms": "100"})
     log.kill(run)

@@ -5,6 +5,7 @@ from taskq.limits import MIB
 from taskq.messages import steps
 from taskq.messages.steps import StepResult
 from taskq.messages.undos import PARENT_ROLLED_BACK, UNDO_HEADER, UndoEntry, UndoState, entry_name
+from taskq.text.error_text import ENDED_BY_RESTORE, PARENT_TIMED_OUT
 from tests.formats.directed_logs.script import QUEUE, reaches
 from tests.formats.random_commands.scene import ENCRYPTED_VALUE
 
@@ -254,6 +255,31 @@ def workflow_dies_while_it_handles_the_end_of_its_total_timeout(log):
     log.advance(100)
     log.kill(run)
     log.apply(commands.RedriveDead([run.task_id]))
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def total_timeout_stops_a_waiting_and_a_running_child(log):
+    run = log.start(terms={"total_timeout_ms": "100"})
+    log.store(run, children=[log.new_child("pack"), log.new_child("mail")])
+    child_run = log.claim("children")
+    log.advance(100)
+    log.fail(child_run)
+
+
+@reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)
+def child_with_the_reason_of_a_parents_timeout_is_redriven(log):
+    run = log.start()
+    log.store(run, children=[log.new_child("pack")])
+    child_run = log.claim("children")
+    log.kill(child_run, PARENT_TIMED_OUT)
+    log.apply(commands.Ack(*run))
+    log.apply(commands.RedriveDead([child_run.task_id]))
+
+
+@reaches("DEAD_AFTER_RESTORE", level=6)
+def child_dies_with_the_reason_of_a_restore(log):
+    log.store(log.start(), children=[log.new_child("pack")])
+    log.kill(log.claim("children"), ENDED_BY_RESTORE)
 
 
 @reaches("QUEUE_SHARES", level=6)

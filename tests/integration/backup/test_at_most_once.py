@@ -92,6 +92,17 @@ async def test_a_restore_ends_the_tasks_that_may_have_run(tmp_path, yesterday, l
         assert (await node.client.call(commands.GetCluster())).level == 7
 
 
+async def test_a_restore_ends_a_running_child_and_its_parent_waits(tmp_path):
+    runs = Runs()
+    child = runs.child("pay", **ONCE)
+    parent_id = runs.parent_of(child)
+    runs.run("children")
+    assert "--force" in restore(runs, tmp_path).stdout
+    async with running(tmp_path) as node:
+        states = await states_of(node, [parent_id, child.task.id])
+    assert states == [TaskState.SCHEDULED, TaskState.DEAD]
+
+
 async def test_many_tasks_end_before_the_first_claim(tmp_path):
     runs = Runs(restart_every=1_000)
     count = 2 * ACT_COUNT_MAX + 1

@@ -188,12 +188,12 @@ def test_an_undo_outlasts_its_own_limit_and_that_of_its_workflow(app, effects, p
     assert "sold out" in error_of(handle)
 
 
-def test_a_redriven_workflow_has_its_whole_time_again(app, effects, pass_time):
+def test_a_redriven_workflow_has_no_time_limit(app, effects, pass_time):
     @app.workflow(max_retries=0, total_timeout=60)
     def order():
         if "fixed" not in effects:
             raise KeyError("bug")
-        taskq.sleep("approval", 50)
+        taskq.sleep("approval", 90)
         return "done"
 
     handle = order.submit()
@@ -207,12 +207,16 @@ def test_a_redriven_workflow_has_its_whole_time_again(app, effects, pass_time):
 
 @pytest.fixture
 def payment(app, effects):
-    """A workflow without undos, which waits for too long until `effects` has "approved"."""
+    """A workflow with a step in its handler. It times out unless `effects` has "approved"."""
 
     @app.workflow(total_timeout=60)
     def payment():
         taskq.step("reserve", effects.append, "reserve")
-        taskq.sleep("approval", 1 if "approved" in effects else DAY)
+        try:
+            taskq.sleep("approval", 1 if "approved" in effects else DAY)
+        except taskq.CancelRequested:
+            taskq.step("apologize", effects.append, "apologize")
+            raise
         return "paid"
 
     return payment
@@ -231,15 +235,15 @@ def command(broker):
 
 
 @pytest.mark.parametrize("words", ["redrive --all --yes", "dead redrive --all", "redrive {}"])
-def test_a_plain_redrive_of_a_workflow_fails_and_names_the_choices(
+def test_a_plain_redrive_after_a_handlers_step_fails_and_names_the_choices(
     payment, pass_time, command, words
 ):
     handle = payment.submit()
     pass_time(60)
     code, output = command(*words.format(handle.id).split())
     assert code == 1
-    assert f"`taskq dead redrive {handle.id} --from-start`" in output
-    assert f"`taskq dead redrive {handle.id} --from approval`" in output
+    assert "--from-start` repeats finished work: reserve, apologize. It keeps: nothing." in output
+    assert "--from approval` repeats finished work: apologize. It keeps: reserve." in output
     assert "undos" not in output
     assert state_of(handle) == "DEAD"
 
@@ -250,7 +254,7 @@ def test_a_redrive_from_a_step_completes_a_workflow(
 ):
     handle = payment.submit()
     pass_time(60)
-    assert "--from-start" in command("status", handle.id)[1]
+    assert f"taskq dead redrive {handle.id}" in command("status", handle.id)[1]
     effects.append("approved")
     assert command("dead", "redrive", handle.id, option)[0] == 0
     pass_time(10)
@@ -318,17 +322,6 @@ def test_a_workflow_whose_undo_has_failed_ends_as_a_dead_letter_after_all(app, e
     pass_time(0)
     assert not handle.status().undos
     assert error_of(handle).startswith(REASON)
-
-
-def test_a_graph_that_has_timed_out_is_redriven_from_the_start(app, payment, effects, pass_time):
-    graph = taskq.chain(payment.options(total_timeout=None).spec())
-    handle = graph.options(total_timeout=60).submit()
-    pass_time(60)
-    assert error_of(handle) == REASON
-    effects.append("approved")
-    app.client.steps.redrive(handle.id)
-    pass_time(10)
-    assert handle.result(0) == "paid"
 
 
 def test_the_time_of_a_part_of_a_graph_starts_after_its_dependencies(

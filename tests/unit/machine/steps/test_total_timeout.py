@@ -40,10 +40,11 @@ def log_undo_state(runs, run, state):
 
 
 def timed_out_workflow(runs):
+    """Returns the id of a workflow whose handler has run a step after its total timeout."""
     task_id = runs.sleeper(**LIMITED)
     runs.wait(LIMIT_MS)
     run = runs.run()
-    runs.put(run, StepResult("point", StepKind.CANCEL_POINT.value))
+    runs.put(run, StepResult("point", StepKind.CANCEL_POINT.value), StepResult("refund"))
     runs.suspend(run, cancelled=True)
     return task_id
 
@@ -133,11 +134,12 @@ def test_a_task_that_has_ended_leaves_no_timer(runs, state):
 
 
 @pytest.mark.parametrize("state", ["dead", "cancelled"])
-def test_a_redrive_starts_the_time_again(runs, state):
+def test_a_redrive_removes_the_option(runs, state):
     task_id = runs.one_in(state, keep_args=1, **LIMITED)
     runs.wait(1_000)
     assert runs.outcome("redrive", task_id) == (1, [])
-    assert_dead_after(runs, task_id, LIMIT_MS)
+    runs.wait(2 * LIMIT_MS)
+    assert runs.state(task_id) == "ready"
 
 
 @pytest.mark.parametrize("payload", [b"small", bytes(5_000)], ids=["small", "large"])
@@ -198,7 +200,7 @@ def test_a_cancellation_does_not_change_a_workflow_that_has_timed_out(runs, forc
     assert runs.outcome("redrive", task_id) == (0, ["undone"])
 
 
-def test_a_workflow_that_has_timed_out_refuses_a_plain_redrive(runs):
+def test_a_workflow_whose_handler_has_run_a_step_refuses_a_plain_redrive(runs):
     task_id = timed_out_workflow(runs)
     (skipped,) = runs.act("redrive", state=TaskState.DEAD.value).skipped
     assert "--from-start" in skipped.message
@@ -207,16 +209,15 @@ def test_a_workflow_that_has_timed_out_refuses_a_plain_redrive(runs):
 
 
 @pytest.mark.parametrize("step", ["", "nap"])
-def test_a_redrive_from_a_step_withdraws_the_cancellation_and_starts_the_time(runs, step):
+def test_a_redrive_from_a_step_withdraws_the_cancellation_and_the_option(runs, step):
     task_id = timed_out_workflow(runs)
     runs.do(RedriveFrom(task_id, step))
     run = runs.run()
     assert not runs.load(run).cancel
-    runs.wait(LIMIT_MS - 1)
+    runs.wait(LIMIT_MS)
     assert not runs.load(run).cancel
-    runs.wait(1)
-    runs.suspend(run, cancelled=True)
-    assert outcome_of(runs, task_id)[0] == "dead"
+    runs.complete(run)
+    assert outcome_of(runs, task_id) == ("completed", "")
 
 
 def test_a_workflow_that_has_never_run_takes_a_plain_redrive(runs):
