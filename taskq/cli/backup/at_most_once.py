@@ -35,9 +35,9 @@ def dead_letter_text(document: dict[str, Any]) -> str:
     text = (
         f"{counted(document['dead_letters'], 'task')} with at_most_once may have run already, and"
         " will be in the dead letters. Check which work was done, and redrive only the rest."
-        " A workflow keeps waiting for such a child. If the child's work was done, end the workflow"
-        " with `taskq cancel ID --force` before you delete the child. Otherwise the deletion makes"
-        " the workflow fail, and run its undos."
+        " If such a task is the child of a workflow, that workflow waits for you. Redriving the"
+        " child continues it. Deleting the child makes it fail and run its undos, so if the work"
+        " was done, first end the workflow with `taskq cancel ID --force`."
     )
     if document["level_raised"]:
         text += f" For this, the feature level is raised to {DEAD_AFTER_RESTORE}."

@@ -44,3 +44,15 @@ def test_the_rows_of_dead_letters_name_a_total_timeout_as_the_reason(broker):
     result = CliRunner(env={"TASKQ_URL": broker.url, "COLUMNS": None}).invoke(cli, ["dead", "list"])
     assert "total_timeout" in result.stdout
     assert "ConnectionError: 503" in result.stdout
+
+
+def test_a_bulk_redrive_runs_the_newest_debounced_task_and_advises_deleting_the_older(broker):
+    with taskq.Client(broker.url) as client:
+        for version in b"old", b"new":
+            client.submit("index", version, unique="ann", debounce=1, total_timeout=1)
+            broker.advance(1)
+            broker.advance(1)
+        result = CliRunner(env={"TASKQ_URL": broker.url}).invoke(cli, ["redrive", "--all", "--yes"])
+        (task,) = client.worker().claim(["index"])
+    assert task.payload == b"new"
+    assert "delete the dead letter" in " ".join(result.stderr.split())

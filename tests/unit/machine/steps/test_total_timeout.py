@@ -11,6 +11,7 @@ from taskq.messages import flow
 from taskq.messages.steps import RedriveFrom, Restart, StepKind, StepResult, Timer
 from taskq.messages.undos import UndoEntry, UndoState, entry_name
 from taskq.results import TaskState
+from taskq.text.error_text import PARENT_TIMED_OUT
 from tests.unit.machine.flow.twins import WALL
 from tests.unit.machine.steps.runs import HOUR, Runs
 
@@ -343,6 +344,25 @@ def test_a_suspended_workflow_resumes_and_its_children_are_cancelled(runs):
     assert outcome_of(runs, task_id) == ("ready", REASON)
     runs.suspend(runs.run(), cancelled=True)
     assert outcome_of(runs, task_id) == ("dead", REASON)
+
+
+@pytest.mark.parametrize("completes", [False, True])
+def test_a_redrive_repeats_a_child_that_was_running_unless_it_has_completed(runs, completes):
+    child = runs.child("part", at_most_once=1)
+    task_id = runs.parent_of(child, **LIMITED)
+    child_run = runs.run("children")
+    runs.wait(LIMIT_MS)
+    if completes:
+        runs.complete(child_run)
+    else:
+        runs.fail(child_run, "CancelledError")
+        assert outcome_of(runs, child.task.id) == ("dead", PARENT_TIMED_OUT)
+    run = runs.run()
+    runs.put(run, StepResult("point", StepKind.CANCEL_POINT.value))
+    runs.suspend(run, cancelled=True)
+    assert runs.outcome("redrive", task_id) == (1, [])
+    runs.suspend(runs.run(), children=[child])
+    assert runs.state(child.task.id) == ("completed" if completes else "ready")
 
 
 def test_a_workflow_that_has_lost_its_first_run_runs_again_to_undo_it(runs):
