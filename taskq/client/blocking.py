@@ -205,15 +205,16 @@ class Client:
         PipelineFailed.
 
         - `timeout`: the time limit for each batch.
-        - `retry_full`: wait if a queue is full. The pipeline gives up on the waiting tasks' names
-          once no task has been accepted for the length of `timeout`.
+        - `retry_full`: wait until a full queue has capacity. If you pass `timeout`, or inside a
+          task, the wait ends once no task has been accepted for the length of the timeout.
 
         For example:
 
             with client.pipeline():
                 handles = [client.submit("emails", address) for address in addresses]
         """
-        return Pipeline(self.core, timeout_seconds(self.core, timeout), retry_full=bool(retry_full))
+        seconds = None if timeout is None else seconds_of(timeout, "timeout")
+        return Pipeline(self.core, seconds, retry_full=bool(retry_full))
 
     result = blocking(AsyncClient.result)
     _plain_result = result  # The original method, with which `_has_own_result` compares `result`.

@@ -150,11 +150,51 @@ def test_with_retry_full_submits_wait_for_room(client, node):
     assert numbers(node) == list(range(12))
 
 
-def test_the_wait_for_room_ends(client, node):
+@pytest.mark.parametrize(("of_block", "of_submit"), [(30, None), (None, 30)])
+def test_a_timeout_ends_the_wait_for_room(client, node, of_block, of_submit):
+    def body():
+        client.submit("q", timeout=of_submit)
+
     node.member_script = lambda _: FULL._replace(retry_after_ms=60_000)
     with pytest.raises(taskq.PipelineFailed) as raised:
-        in_pipeline(client, lambda: submit_all(client, 1), retry_full=True)
+        in_pipeline(client, body, timeout=of_block, retry_full=True)
     assert type(raised.value.__cause__) is taskq.QueueFull
+
+
+@pytest.fixture
+def long_pauses(node, monkeypatch):
+    """Fills the queue, with pauses that exceed the client's timeout. They take no real time."""
+    node.member_script = lambda _: FULL._replace(retry_after_ms=60_000)
+    monkeypatch.setattr(pipelining, "pause_for_capacity", lambda _: asyncio.sleep(0.01))
+
+
+def test_without_a_timeout_the_wait_for_room_goes_on_and_warns(client, node, long_pauses, caplog):
+    def body():
+        submit_all(client, 3)
+        until(lambda: FULL.message in caplog.text)
+        node.member_script = lambda _: None
+
+    in_pipeline(client, body, retry_full=True)
+    assert numbers(node) == [0, 1, 2]
+
+
+def test_without_a_timeout_the_wait_for_room_ends_if_no_answer_comes(node):
+    node.script = lambda request: Silent() if type(request) is c.SubmitTasks else None
+    with taskq.Client(node.url, timeout=0.3) as client, pytest.raises(taskq.PipelineFailed):
+        in_pipeline(client, lambda: submit_all(client, 1), retry_full=True)
+
+
+def test_inside_a_task_the_wait_for_room_ends_without_a_timeout(client, node, long_pauses):
+    with Broker() as broker, taskq.App(broker.url) as app:
+
+        @app.task(max_retries=0)
+        def load():
+            with pytest.raises(taskq.PipelineFailed), client.pipeline(retry_full=True):
+                client.submit("q")
+
+        handle = load.submit()
+        broker.run(app)
+        assert handle.result(timeout=0) is None
 
 
 def refuse_mails(node, refusal=FULL):
@@ -186,7 +226,7 @@ def test_a_vain_wait_for_room_stops_only_its_own_function(client, node, other_qu
 
     refuse_mails(node, FULL._replace(retry_after_ms=60_000))
     with pytest.raises(taskq.PipelineFailed) as raised:
-        in_pipeline(client, body, retry_full=True)
+        in_pipeline(client, body, timeout=30, retry_full=True)
     assert numbers(node) == [2]
     assert [type(failure.error) for failure in raised.value.failures] == [taskq.QueueFull] * 2
 
