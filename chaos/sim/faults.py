@@ -545,4 +545,6 @@ def _may_lack_noted_members(machine: Machine) -> bool:
         return True
     raft = core.raft
     noted_index, _term = raft.journal.noted
-    return max(noted_index, raft.roster.newest.entry) > raft.journal.synced_index
+    newest_index: int = max(noted_index, raft.roster.newest.entry)
+    synced_index: int = raft.journal.synced_index
+    return newest_index > synced_index
