@@ -6,8 +6,8 @@ import textwrap
 import threading
 from typing import IO
 
-# Enough for a traceback and for the lines that a server such as gunicorn logs after it.
-LINES_MAX = 40
+# Enough for a traceback, and for the two of its own that gunicorn may log after it.
+LINES_MAX = 100
 TAIL_SIZE_MAX = 16 * 1024
 # How long to wait for the end of the output. A daemon that the child started may keep it open.
 FINISH_SECS = 1.0
