@@ -192,6 +192,6 @@ def test_ps_lists_a_process_no_earlier_than_it_has_started(monkeypatch: pytest.M
     monkeypatch.setattr(sys, "platform", "darwin")
     before_ticks, _ = run_programs._read_moment(None)
     rows = list(run_programs._rows_of_ps())
-    (ps_ticks,) = [ticks for pid, parent, _, ticks in rows if parent == os.getpid()][-1:]
+    ps_ticks = max(ticks for _, parent, _, ticks in rows if parent == os.getpid())
     assert ps_ticks > before_ticks
     assert (os.getpid(), os.getppid()) in [row[:2] for row in rows]
