@@ -12,6 +12,7 @@ from taskq.functions.context import TaskContext, enter
 from taskq.worker.executors.blocked_runs import BlockedRuns
 from taskq.worker.executors.in_process.hangs import Hang, HangFinder, Load, RunPlace
 from taskq.worker.executors.runtime.shared_loop import SharedLoop
+from tests.waiting import until
 
 RUN_COUNT = 3
 
@@ -51,9 +52,11 @@ class StoppedRuns:
         self.shared.loop().call_soon_threadsafe(start_all)
 
     def find_hang(self) -> Hang:
-        load = Load(self._places, [], RUN_COUNT, success_count=0)
-        self._finder.find(load, RUN_COUNT)  # the first poll only sends the ping
-        hang = self._finder.find(load, RUN_COUNT)
+        self.poll()  # the first poll only sends the ping
+        return self.poll()
+
+    def poll(self) -> Hang:
+        hang = self._finder.find(Load(self._places, [], RUN_COUNT, success_count=0), RUN_COUNT)
         assert hang is not None
         return hang
 
@@ -95,6 +98,20 @@ def test_a_run_that_retries_without_awaiting_makes_no_progress(runs: StoppedRuns
     second = runs.find_hang()
     assert second.identity == first.identity
     assert second.progress == first.progress
+
+
+def test_a_stall_of_the_loop_does_not_end_the_hang_of_runs_in_all_slots(runs: StoppedRuns) -> None:
+    async def block_once_and_wait() -> None:
+        runs.block()
+        await asyncio.Event().wait()
+
+    runs.start(block_once_and_wait)
+    runs.wait_for_call()
+    during_stall = runs.find_hang()
+    runs.end_calls(RUN_COUNT)
+    after_stall = until(lambda: "slots" in (hang := runs.poll()).cause and hang)
+    assert "loop" in during_stall.cause
+    assert after_stall.identity == during_stall.identity
 
 
 @pytest.mark.parametrize(("pool_size", "is_used_up"), [(RUN_COUNT, True), (RUN_COUNT + 1, False)])

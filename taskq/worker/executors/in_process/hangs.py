@@ -115,6 +115,8 @@ class HangFinder:
         if stopped and len(stopped) >= slot_count:
             identity = frozenset(entry.run for entry in stopped)
             hangs.append(Hang("runs that were told to stop occupy all slots", identity, stopped))
+            # This hang goes on while the others come and go, for example with a stall of the loop.
+            hangs[0] = hangs[0]._replace(identity=identity)
         if not hangs:
             return None
         return hangs[0]._replace(progress=load.success_count + self._move_count)
