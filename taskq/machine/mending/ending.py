@@ -9,11 +9,11 @@ from taskq.machine.mending.payloads import LOST_PAYLOAD, stand_in
 from taskq.machine.mending.records import Losses
 from taskq.machine.records import keys
 from taskq.machine.rules.claim import begin_claim, end_claim, grant
-from taskq.machine.rules.ending import count_if_large, finish, leave_waiting, record_attempt
-from taskq.machine.rules.outcome import end_lease, task_result
+from taskq.machine.rules.ending import count_if_large
+from taskq.machine.rules.outcome import make_dead, task_result
 from taskq.machine.rules.schedule import end_wait
 from taskq.machine.store.leases import Claim
-from taskq.machine.store.task import COMPLETED, DEAD, ENDED_STATES, LEASED, READY, WAS_TAKEN, Task
+from taskq.machine.store.task import COMPLETED, DEAD, ENDED_STATES, LEASED, READY, Task
 from taskq.text.error_text import REASON_SIZE_MAX
 
 PAYLOAD_LOST_REASON: Final = (
@@ -37,7 +37,7 @@ def end_without_payload(state: State, task_id: bytes, losses: Losses) -> None:
     if task.state == DEAD:
         task.reason = f"{PAYLOAD_LOST_REASON}. It had died of: {task.reason}"[:REASON_SIZE_MAX]
     else:
-        _make_dead(state, task, PAYLOAD_LOST_REASON)
+        make_dead(state, task, "failed", PAYLOAD_LOST_REASON)
     if task.state != DEAD:  # `finish` has discarded a webhook delivery
         losses.add(task, "is cancelled; its payload is lost")
         return
@@ -49,7 +49,7 @@ def end_doubtful(state: State, task_id: bytes, losses: Losses) -> None:
     """Turns an unfinished task of `losses.doubtful` into a dead letter that can be redriven."""
     task = state.tasks.load(task_id)
     if task is not None and task.state < COMPLETED:
-        _make_dead(state, task, losses.doubtful[task_id])
+        make_dead(state, task, "failed", losses.doubtful[task_id])
         losses.add(task, f"is a dead letter; {task.reason}")
 
 
@@ -67,17 +67,6 @@ def complete_anyway(state: State, task_id: bytes, result: bytes | None) -> None:
         grant(state, claim, task, LEASE_MS_DEFAULT)
         end_claim(state, claim, count_max=1)
     task_result(state, TaskResult(task.id, task.token, ok=True, result=result))
-
-
-def _make_dead(state: State, task: Task, reason: str) -> None:
-    """Turns a waiting or running task into a dead letter, and saves it."""
-    if task.state == LEASED:
-        end_lease(state, task, state.leases.by_task[task.id], WAS_TAKEN)
-        record_attempt(state, task, "failed", reason)
-    else:
-        leave_waiting(state, task)
-    finish(state, task, DEAD, reason)
-    state.tasks.save(task)
 
 
 def _disarm(state: State, task: Task) -> None:

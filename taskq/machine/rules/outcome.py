@@ -23,6 +23,7 @@ from taskq.machine.rules.ending import (
     cancel_if_replaced,
     cut,
     finish,
+    leave_waiting,
     record_attempt,
     spare_runs,
 )
@@ -37,6 +38,7 @@ from taskq.machine.store.task import (
     ENDED_WITH_SIGNALS,
     LEASED,
     RETRYING,
+    WAS_TAKEN,
     Task,
     no_task,
     shown,
@@ -187,6 +189,20 @@ def end_lease(state: State, task: Task, lease: Lease, outcome: int) -> None:
     task.outcome = outcome
     if state.watch(task):
         state.flow.stopped(state, task)
+
+
+def make_dead(state: State, task: Task, outcome: str, reason: str) -> None:
+    """Turns a waiting or running task into a dead letter without a worker's report, and saves it.
+
+    The attempt of a running task is recorded with `outcome`.
+    """
+    if task.state == LEASED:
+        end_lease(state, task, state.leases.by_task[task.id], WAS_TAKEN)
+        record_attempt(state, task, outcome, reason)
+    else:
+        leave_waiting(state, task)
+    finish(state, task, DEAD, reason)
+    state.tasks.save(task)
 
 
 def _complete(
