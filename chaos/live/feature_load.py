@@ -58,6 +58,13 @@ class _Submit(NamedTuple):
     task_id: bytes
 
 
+def _spec_without_lookup(name: str, payload: bytes, **options: Any) -> TaskSpec:
+    """A spec that needs no published options, because an upgrade may begin below the catalogue."""
+    spec: TaskSpec = TaskSpec(queue=QUEUE, payload=payload, name=name, **options)
+    set_passed(spec, None)
+    return spec
+
+
 class FeatureLoad:
     """`start`, then `finish`. `seen` counts what occurred. `are_kept`: retention removes no task
     before `finish`."""
@@ -120,8 +127,7 @@ class FeatureLoad:
             for _ in range(BURST_COUNT):
                 payload = b"%d" % len(self._submits)
                 options = {"task_id": new_task_id(), **KINDS[name]}
-                spec = TaskSpec(queue=QUEUE, payload=payload, name=name, **options)
-                set_passed(spec, None)  # No lookup: an upgrade may begin below the catalogue.
+                spec = _spec_without_lookup(name, payload, **options)
                 handle = await until_answered(partial(client.submit_spec, spec))
                 self._submits.append(_Submit(name, payload, handle.id.bytes))
                 self.seen[f"{name} joined" if handle.joined else name] += 1
@@ -141,7 +147,7 @@ class FeatureLoad:
             put = partial(
                 schedules.put,
                 name,
-                TaskSpec(queue=QUEUE, name="tick", payload=name.encode()),
+                _spec_without_lookup("tick", name.encode()),
                 every=EVERY_MS / 1000,
                 start=start,
                 end=start + timedelta(seconds=SCHEDULE_SECS),
