@@ -23,6 +23,7 @@ from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.steps import PutSteps, Wait
+from taskq.text.duration import MonthsOrYears, refuse_capital_m
 
 # A function that returns why a webhook URL is not allowed, or None if it is allowed. A node decides
 # by its settings. The test broker uses `taskq.messages.webhook_url.why_never_called`.
@@ -62,7 +63,7 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
         return checked if type(checked) is Refusal else command
     if command_type is Enqueue:
         for fields in command.tasks:
-            if refusal := _refused_webhook(terms_in(fields), why_not_notify):
+            if refusal := _refused_terms(terms_in(fields), why_not_notify):
                 return refusal
     if command_type is SubmitTasks or command_type is Enqueue:
         for fields in command.tasks:
@@ -76,7 +77,7 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
             if fields[_ID] is None:
                 fields[_ID] = new_id()
             if terms := terms_in(fields):
-                refusal = _refused_webhook(terms, why_not_notify)
+                refusal = _refused_terms(terms, why_not_notify)
                 reason = refusal.message if refusal else ""
                 # Overwrite `Child.invalid` and `Child.denied`. Only a node may set these errors.
                 child[2:] = (reason, "")
@@ -93,13 +94,18 @@ def check_schedules(command: Any, state: State, wall_ms: int, why_not_notify: Wh
     if type(command) not in WITH_TIMINGS:
         return command
     for put in puts_in(command):
-        if refusal := _refused_webhook(put.terms, why_not_notify):
+        if refusal := _refused_terms(put.terms, why_not_notify):
             return refusal
     return admitted(state, command, wall_ms)
 
 
-def _refused_webhook(terms: Mapping[str, str], why_not_notify: WhyNotNotify) -> Refusal | None:
-    """Returns a refusal if a task's options (`terms`) have a webhook URL that is not allowed."""
+def _refused_terms(terms: Mapping[str, str], why_not_notify: WhyNotNotify) -> Refusal | None:
+    """Returns a refusal if a task's options (`terms`) have a forbidden webhook or rate."""
+    if rate := terms.get("lane_rate"):
+        try:
+            refuse_capital_m(rate)
+        except MonthsOrYears as error:
+            return refuse(ErrorCode.INVALID_REQUEST, f"lane_rate: {error}")
     url = terms.get("notify")
     if not url:
         return None

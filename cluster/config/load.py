@@ -16,16 +16,15 @@ from pydantic import ValidationError
 from pydantic.fields import FieldInfo
 
 from cluster.config.checks import cross_check
-from cluster.config.fields import allowed, unit
+from cluster.config.fields import allowed
 from cluster.config.groups import ApiKey
 from cluster.config.layer import Given, Layer
 from cluster.config.mistakes import ConfigError, Mistake
 from cluster.config.model import LIST_PATHS, SECRET_PATHS, Config, groups, keys, shown
-from cluster.config.numbers import MISSPELT, UNITS_MS
+from cluster.config.numbers import MISSPELT
 from cluster.config.sources import ENV_PREFIX, read_environment, read_file, read_overrides
 from cluster.config.yaml_text import parse_members
 from taskq.limits import NAME_PATTERN
-from taskq.text.duration import duration_warning
 from taskq.text.spelling import plain, strange_signs
 
 API_KEYS = "auth.api_keys"
@@ -79,7 +78,7 @@ def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, obj
             else:
                 mistakes.append(_unknown_setting(name, entry))
     config, invalid = _validate(entries)
-    warnings = [*_variable_warnings(env), *_duration_warnings(entries)]
+    warnings = _variable_warnings(env)
     config.remember({name: entry.source for name, entry in entries.items()}, warnings)
     mistakes += invalid
     mistakes += _check_literal_folder(config, entries)
@@ -98,19 +97,6 @@ def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, obj
 def _setting_paths(mistakes: Iterable[Mistake]) -> set[str]:
     """Returns the paths of the settings that have mistakes, without list indexes such as [0]."""
     return {mistake.path.partition("[")[0] for mistake in mistakes}
-
-
-def _duration_warnings(entries: Mapping[str, Given]) -> list[str]:
-    """Returns warnings about durations that may not mean what the user intended."""
-    fields = keys()
-    warnings = []
-    for name, entry in entries.items():
-        is_duration = unit(fields[name]) in UNITS_MS
-        if is_duration and isinstance(entry.value, str):
-            warning = duration_warning(entry.value)
-            if warning:
-                warnings.append(f"{name}: {warning}")
-    return warnings
 
 
 def _normalize(layer: Layer) -> Layer:

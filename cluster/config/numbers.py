@@ -15,7 +15,7 @@ from fractions import Fraction
 
 from pydantic_core import PydanticCustomError
 
-from taskq.text.duration import parse_duration_ms
+from taskq.text.duration import MonthsOrYears, parse_duration_ms
 from taskq.text.spelling import plain
 
 # A hexadecimal, binary or octal number, such as 0xff.
@@ -82,7 +82,10 @@ def parse_time(text: str, unit: str) -> Fraction:
     starts_like_duration = re.match("[0-9]|PT?[0-9]", text, re.IGNORECASE)
     ends_with_unit = text[-1:].isalpha() and not _WITH_BASE.fullmatch(text)
     if starts_like_duration and ends_with_unit:
-        return parse_duration_ms(text) / UNITS_MS[unit]
+        try:
+            return parse_duration_ms(text) / UNITS_MS[unit]
+        except MonthsOrYears:
+            raise misspelt("write m for minutes, and days for months or years") from None
     return parse_number(text)
 
 

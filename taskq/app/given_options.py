@@ -152,6 +152,8 @@ class GivenOptions:
         lane = data.get("lane")
         if isinstance(lane, dict):
             lane = LaneArgument(**lane)
+        if isinstance(data.get("lane_rate"), str):  # An earlier version may have published "5/M".
+            data = {**data, "lane_rate": data["lane_rate"].lower()}
         tags = check_names(data.get("tags"), arguments)
         return GivenOptions({**data, "queue": queue, "lane": lane, "tags": tags})
 

@@ -22,6 +22,7 @@ shortened, and excess tags are dropped with a warning.
 
 import hashlib
 import json
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -65,8 +66,11 @@ class LaneArgument:
 
 def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
     """Validates the options `unique` and `lane`. Raises TypeError or ValueError."""
+    _refuse_template("unique", unique, arguments)
+    _refuse_template("lane", getattr(lane, "argument", lane), arguments)
     if isinstance(unique, list | tuple | set | frozenset):
         for name in unique:
+            _refuse_template("unique", name, arguments)
             arguments.check_name("unique", name)
     elif not (isinstance(unique, str | bool | None) or callable(unique)):
         raise TypeError(
@@ -76,6 +80,18 @@ def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
         arguments.check_name("lane", lane.argument)
     elif not callable(lane):
         _lane_text(lane)
+
+
+def _refuse_template(option: str, text: object, arguments: Arguments) -> None:
+    """Raises ValueError for text such as "order-{order_id}", which all calls would share."""
+    if not (isinstance(text, str) and "{" in text):
+        return
+    for name in re.findall(r"\{(\w+)[}.\[:!]", text):
+        if name in arguments.parameters:
+            raise ValueError(
+                f"{option}: {text!r} is not filled in. Write a function: "
+                f"{option}=lambda {name}: f{text!r}"
+            )
 
 
 class _Argument(NamedTuple):
@@ -157,7 +173,7 @@ class CallKeys:
         """Returns the call's lane, or None if it has none."""
         if not isinstance(lane, LaneArgument):
             return _lane_text(self.call(lane) if callable(lane) else lane)
-        self._check_names("lane", [lane.argument])  # Called only for its warnings.
+        self._check_names("lane", [lane.argument])
         argument = self._find(lane.argument)
         if argument is None:
             return None
@@ -226,9 +242,7 @@ class CallKeys:
 
     def _chosen_items(self, names: Sequence[str]) -> list[_KeyItem]:
         """Returns the key items for the named arguments."""
-        if not self._check_names("unique", names):
-            # Use all arguments, so that different calls cannot share a key by mistake.
-            return self._all_items()
+        self._check_names("unique", names)
         items: list[_KeyItem] = []
         for name in names:
             argument = self._find(name)
@@ -247,12 +261,12 @@ class CallKeys:
             return _Argument(self._kwargs_name, name)
         return None
 
-    def _check_names(self, option: str, names: Sequence[str]) -> bool:
-        """Returns whether the argument names in an option can be trusted for this call.
+    def _check_names(self, option: str, names: Sequence[str]) -> None:
+        """Raises TypeError unless it is clear which arguments of this call an option names.
 
         If the function has `**kwargs`, its signature cannot reveal a wrong name, so each call is
         checked. A name that is missing from the call may just belong to an optional argument. It
-        counts as a mistake, and causes a warning, in these cases:
+        counts as a mistake in these cases:
 
         - None of the arguments for a unique key is present.
         - The call has an argument with a similar name.
@@ -267,16 +281,15 @@ class CallKeys:
             is_misspelt = get_close_matches(name, others, n=1, cutoff=_MISSPELT_SIMILARITY)
             may_be_positional = data.get(self._varargs_name)
             if is_key_empty or is_misspelt or may_be_positional:
-                effect = "it has no lane"
-                if option == "unique":
-                    effect = "all its arguments make the key"
-                self._arguments.warn_once(
-                    (option, name),
-                    f"{option}: this call has no argument {name!r}, so {effect}. Correct the name, "
-                    "pass the argument by keyword, or add it to the function's parameters",
+                raise TypeError(
+                    f"{self.name}: {option}: this call has no argument {name!r}. Correct the name, "
+                    "pass the argument by keyword, or add it to the function's parameters"
                 )
-                return False
-        return self._arguments.are_arguments_unambiguous(option, names, self._args, self._kwargs)
+        if not self._arguments.are_arguments_unambiguous(option, names, self._args, self._kwargs):
+            raise TypeError(
+                f"{self.name}: {option}: pass {' and '.join(map(repr, names))} by keyword, because"
+                " a decorator may shift the positional arguments"
+            )
 
 
 def _pick(arguments: Mapping[str, Any], argument: _Argument) -> Any:
@@ -368,6 +381,7 @@ def fixed_tags(items: Sequence[Any], arguments: Arguments, *, hidden: bool) -> l
     names an argument is invalid, because it would reveal the value.
     """
     for tag in items:
+        _refuse_template("tags", tag, arguments)
         if hidden and is_name(tag, arguments):
             raise ValueError(
                 f"tags: {tag!r} would show an argument that hide_args hides. To show it, use a "

@@ -74,6 +74,8 @@ class Completion:
                 return self.complete(task, given.union(error.options))._replace(uses_payload=True)
             problem = f"{error}. Pass a value, or an empty one to do without"
         except (TypeError, ValueError, RecursionError) as error:
+            if UNDO_HEADER in task.headers and not given.issuperset(_KEYS):
+                return self.complete(task, given.union(_KEYS))._replace(uses_payload=True)
             problem = str(error).removeprefix(f"{task.name}: ")
         raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"{task.name}: {problem}")
 

@@ -35,7 +35,7 @@ from taskq.errors import (
     TaskError,
     TaskqError,
 )
-from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.duration import parse_duration
 from taskq.text.refusal_text import parse_no_task, parse_non_empty_queue
 from taskq.text.spelling import strange_signs
 
@@ -288,11 +288,9 @@ class _Duration(click.ParamType):  # type: ignore[type-arg]  # generic from clic
         if isinstance(value, int | float):
             return float(value)
         try:
-            seconds = parse_duration(value)
+            return parse_duration(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-        warn(duration_warning(value))
-        return seconds
 
 
 DURATION = _Duration()

@@ -1,19 +1,21 @@
 """Interprets the timing in a `PutSchedule`, the command that creates or updates a schedule.
 
 Clients and the cluster's leader both use this module, so that they read a timing in the same way.
-The module also warns about timings that are valid, but probably not what the user intended.
+The module also refuses or warns about timings that probably do not mean what the user intended.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from taskq.cron.dialects import FIELDS, WEEKDAYS, Field, translate
 from taskq.cron.due_times import Timing
 from taskq.messages.schedules import EVERY_MS_MIN, PutSchedule
 from taskq.registry import MESSAGE_OF
-from taskq.text.duration import duration_text, duration_warning
+from taskq.text.duration import duration_text
 
 _HOUR_MS = 3_600_000
+# Matches "*/45", "5/45", "5-50/45" and "JAN/18".
+_STEP = re.compile(r"(?:\*|(\w+)(?:-(\w+))?)/(?P<step>[0-9]+)")
 # For each cron field: the period after which its count restarts, and its suffix in a duration.
 _PERIODS = {
     "second": ("minute", "s"),
@@ -75,8 +77,6 @@ def put_warnings(written: PutSchedule) -> list[str]:
     """Returns the warnings for a valid command whose cron line has not been translated yet."""
     line = translate(written.cron)
     warnings = []
-    if warning := duration_warning(line.every):
-        warnings.append(warning)
     if line.quartz_weekday:
         warnings.append(_quartz_warning(line.quartz_weekday))
     timing = timing_of(canonical(written), now=0)  # The warnings do not depend on `now`.
@@ -86,10 +86,7 @@ def put_warnings(written: PutSchedule) -> list[str]:
 def cron_warnings(cron: str) -> Iterator[str]:
     """Yields the warnings for a cron expression that is already in taskq's syntax."""
     texts = cron.split()
-    if len(texts) not in (5, 6):
-        return
-    # The slice leaves out the seconds if the expression has only five fields.
-    for field, text in zip(FIELDS[-len(texts) :], texts, strict=True):
+    for field, text in _fields_of(cron):
         if warning := _step_warning(field, text):
             yield warning
     if len(texts) == 6:
@@ -101,13 +98,33 @@ def cron_warnings(cron: str) -> Iterator[str]:
             yield _six_fields_warning(texts, int(number[0]))
 
 
+def check_steps(cron: str) -> None:
+    """Raises ValueError for a step that is larger than its field, such as every 48 hours.
+
+    Stored schedules may have such a step, so check only new timings. A step in a list is allowed,
+    because "*/100,1-7" is the known way to require both the day and the weekday.
+    """
+    for field, text in _fields_of(cron):
+        match = _STEP.fullmatch(text)
+        if match and int(match["step"]) > len(field.values):
+            raise ValueError(f"cron: {_step_warning(field, text).removesuffix('.')}")
+
+
+def _fields_of(cron: str) -> Iterable[tuple[Field, str]]:
+    """Pairs each field with its text. A word such as "@daily" has no fields."""
+    texts = cron.split()
+    if len(texts) not in (5, 6):
+        return ()
+    # The slice leaves out the seconds if the expression has only five fields.
+    return zip(FIELDS[-len(texts) :], texts, strict=True)
+
+
 def _step_warning(field: Field, text: str) -> str:
     """Returns a warning if a step is too large for its field, or else "".
 
     For example, "*/45" in the minute field means minutes 0 and 45, not every 45 minutes.
     """
-    # The pattern matches "*/45", "5/45" and "5-50/45".
-    match = re.fullmatch(r"(?:\*|([0-9]+)(?:-([0-9]+))?)/([0-9]+)", text)
+    match = _STEP.fullmatch(text)
     if match is None:
         return ""
     range_start, range_end, step_text = match.groups()
@@ -123,7 +140,7 @@ def _step_warning(field: Field, text: str) -> str:
         step_max = size // 2
     if is_exact or step <= step_max:
         return ""
-    first = int(range_start or field.values.start)
+    first = field.number(range_start or "") or field.values.start
     later_values = range(first + step, field.values.stop, step)
     values = " and ".join(map(str, [first, *later_values]))
     period, unit = _PERIODS[field.unit]

@@ -22,6 +22,10 @@ _ISO = re.compile(rf"p(?=.)((?:{_NUMBER}[ymwd])*)(?:t((?:{_NUMBER}[hms])+))?")
 _MONTHS_OR_YEARS = re.compile(r"mo|mon|mos|months?|y|yrs?|years?")
 
 
+class MonthsOrYears(ValueError):
+    """Raised for a duration whose unit is, or may be, months or years."""
+
+
 def parse_duration(text: str) -> float:
     """Parses a duration into seconds. A bare number means seconds. Raises ValueError."""
     lower = text.strip().lower()
@@ -41,29 +45,29 @@ def parse_duration_ms(text: str) -> Fraction:
     if re.fullmatch(f"({_PART.pattern})+", lower):
         parts = _PART.findall(lower)
     if any(_MONTHS_OR_YEARS.fullmatch(unit) for _, unit in parts):
-        raise ValueError(
+        raise MonthsOrYears(
             f"{text!r} is not a duration, because months and years differ in length; write days,"
             " such as 30d. For a schedule, cron can be @monthly or @yearly"
         )
     if not parts or any(unit not in _UNITS for _, unit in parts):
         raise ValueError(f"{text!r} is not a duration; write for example 5s, 500ms, 1h30m or 2d")
+    refuse_capital_m(text)
     return sum((Fraction(number) * _UNITS[unit] for number, unit in parts), Fraction())
 
 
-def duration_warning(text: str) -> str:
-    """Returns a warning if a duration or rate has an ambiguous unit M, or else an empty string.
+def refuse_capital_m(text: str) -> None:
+    """Raises MonthsOrYears if a duration or rate has the unit M, which other tools read as months.
 
-    taskq reads M as minutes, but other tools read it as months. The unit is not ambiguous next to
-    hours or seconds, or in an ISO 8601 duration (which starts with P).
+    M means minutes only next to hours or seconds, and in an ISO 8601 duration, which starts with P.
     """
-    without_per = text.replace("per", " ")  # In a rate, "per" is not a unit.
-    units = re.findall("[A-Za-z]+", without_per)
-    if "M" not in units or any(unit[0] in "hHsSP" for unit in units):
-        return ""
-    return (
-        f"In {text.strip()!r}, M means minutes, not months. Write m for minutes, or 30d for about a"
-        " month."
-    )
+    if "M" not in text:
+        return
+    units = re.findall("[A-Za-z]+", re.sub("(?i)per", " ", text))  # In a rate, "per" is no unit.
+    if "M" in units and not any(unit[0] in "hHsSpP" for unit in units):
+        raise MonthsOrYears(
+            f"in {text.strip()!r}, M could mean minutes or months; write m for minutes, or 30d for"
+            " about a month. For a schedule, cron can be @monthly"
+        )
 
 
 @lru_cache  # a long table can contain the same duration thousands of times

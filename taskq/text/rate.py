@@ -10,7 +10,7 @@ from fractions import Fraction
 from functools import lru_cache
 
 from taskq.limits import DURATION_MS_MAX, RATE_MAX
-from taskq.text.duration import parse_duration_ms
+from taskq.text.duration import MonthsOrYears, parse_duration_ms, refuse_capital_m
 
 # Group 1 is the count. Group 2 is the period, which is optional.
 _RATE = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,18})?)\s*(?:(?:/|per\b)\s*(.+))?")
@@ -45,6 +45,16 @@ def parse_rate(text: str, name: str = "rate") -> tuple[int, int]:
             f"{name}: must be 1 to {RATE_MAX:,} starts in 1 ms to ten years, not {text!r}"
         )
     return int(count), math.ceil(period)
+
+
+def parse_new_rate(text: str, name: str = "rate") -> tuple[int, int]:
+    """Like `parse_rate`, but for a user's input. It refuses the unit M, which stored logs have."""
+    rate = parse_rate(text, name)
+    try:
+        refuse_capital_m(text)
+    except MonthsOrYears as error:
+        raise ValueError(f"{name}: {error}") from None
+    return rate
 
 
 def rate_text(count: int, period_ms: int) -> str:

@@ -12,10 +12,10 @@ delay. They cannot wait in the worker, because a crash would cost them their lea
 This module reads no clock. The caller passes in the time, in seconds.
 """
 
-import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from taskq.client.runtime.jitter import jitter
 from taskq.limits import LIMITS_HEADER
 from taskq.results import ClaimedTask
 
@@ -80,7 +80,6 @@ class Suspects:
         # The holds by task id, oldest first.
         self._holds: dict[bytes, _Hold] = {}
         # A generator of its own leaves the sequence of an app that seeds `random` unchanged.
-        self._random = random.Random()
 
     @property
     def has_admitted(self) -> bool:
@@ -103,7 +102,7 @@ class Suspects:
         else:
             average_secs = max(DELAY_SECS, len(self._holds) / RETURNS_PER_SEC)
             # The tasks return one by one, so that a crash finds few of them in the worker.
-            hold.returns_at = min(hold.ends_at, now + average_secs * self._random.uniform(0.5, 1.5))
+            hold.returns_at = min(hold.ends_at, now + average_secs * jitter().uniform(0.5, 1.5))
         return hold.returns_at - now
 
     def left(self, token: int) -> None:
@@ -132,7 +131,7 @@ class Suspects:
         further_losses = min(loss_count, HOLD_LOSSES_MAX) - SUSPECT_LOSSES
         longest_secs = HOLD_SECS * HOLD_FACTOR**further_losses
         # The holds end at different times, so that the culprit still starts beside few others.
-        ends_at = now + longest_secs * self._random.uniform(0.5, 1.0)
+        ends_at = now + longest_secs * jitter().uniform(0.5, 1.0)
         hold = _Hold(loss_count, ends_at, returns_at=now)
         self._holds[task.task_id] = hold
         return hold

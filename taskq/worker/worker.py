@@ -126,7 +126,8 @@ class Worker:
     - `executor`: "process", "thread", "coroutine" or "auto". "auto" selects "coroutine" if all
       functions are coroutine functions, and "process" otherwise.
     - `preload`: whether to import the app only once, and fork pool processes on demand. They
-      inherit the state that the program has when the `Worker` is created. Not available on Windows.
+      inherit the state that the program has when the `Worker` is created. If a fork would break a
+      part of the app, such as a thread, fresh processes are used. Not available on Windows.
     - `name`: the name shown in lists of workers. The default is the host name and process id.
     - `heartbeat_interval`: the maximum time between two heartbeats.
     - `graceful_shutdown_timeout`: how long a stopping worker waits for its running tasks. It then
@@ -684,9 +685,20 @@ def _needs_pool(work: Work, executor: str, renewal: Renewal) -> bool:
 
 
 def _forker(work: Work) -> Launcher:
-    """Creates the launcher for `preload`. The import is local because it fails on Windows."""
+    """Creates the launcher for `preload`, which starts fresh processes if forking is unsafe.
+
+    The import is local because it fails on Windows.
+    """
     if sys.platform != "win32":
         from taskq.worker.preload.forker import Forker
+        from taskq.worker.preload.hazards import UnsafeToFork
 
-        return Forker(work.load)
+        try:
+            return Forker(work.load)
+        except UnsafeToFork as unsafe:
+            hazards = str(unsafe)
+        try:
+            return Spawner(work.target(), warning=hazards)
+        except WorkerError as error:
+            raise WorkerError(f"{hazards} {error}") from None
     raise WorkerError(_NO_FORK)

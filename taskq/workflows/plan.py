@@ -43,6 +43,7 @@ _RESULT_KEYS = re.compile(r"\$+result")
 _ALIASES = {"timeout": "run_timeout", "id": "task_id", "at": "run_at"}
 # The options that are sent in milliseconds are durations, except for `run_at`, which is a date.
 _DURATIONS = {name for name, option in OPTIONS.items() if option.wire.endswith("_ms")} - {"run_at"}
+_WITH_UNITS = {*_DURATIONS, "lane_rate"}
 _BODY_FIELDS = ("args", "kwargs", "payload", "payload_base64")
 _FIELDS = frozenset(("name", "queue", "step", "after", "keys", "encrypted", *_BODY_FIELDS))
 
@@ -122,10 +123,13 @@ def check_size(size: int, part_count: int = 0, size_max: int = CONTENT_SIZE_MAX)
         raise ValueError(f"the plan has {part_count:,} parts, and may have {PART_COUNT_MAX:,}")
 
 
-def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, None, GraphPlan]:
+def reading(
+    payload: bytes, codec: Codec | None, queue: str, *, is_stored: bool = True
+) -> Generator[None, None, GraphPlan]:
     """Parses a plan. The generator yields after each part, and finally returns the plan.
 
-    `queue` is the default queue of the parts. Raises ValueError, naming the invalid field.
+    `queue` is the default queue of the parts. `is_stored` is false for a plan that the cluster has
+    not accepted yet. Raises ValueError, naming the invalid field.
     """
     check_size(len(payload))
     try:
@@ -133,7 +137,7 @@ def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, 
         parser = _PlanParser(keywords["parts"], queue)
         for index, part in enumerate(keywords["parts"]):
             try:
-                parser.add(part)
+                parser.add(_with_minutes(part) if is_stored else part)
             except (TypeError, ValueError) as error:
                 raise ValueError(f"parts[{index}].{error}") from None
             yield
@@ -311,6 +315,15 @@ def check_step(name: object, taken: Mapping[str, object]) -> None:
     # The outline's name is reserved, and so are names like "(plan)/x".
     if name in taken or name.partition("/")[0] == OUTLINE_STEP:
         raise ValueError(f"step: the name {name!r} is used twice in one graph")
+
+
+def _with_minutes(part: dict[str, Any]) -> dict[str, Any]:
+    """Returns a stored part with m in place of the unit M, which earlier versions accepted."""
+    return part | {
+        field: value.lower()
+        for field, value in part.items()
+        if isinstance(value, str) and _ALIASES.get(field, field) in _WITH_UNITS
+    }
 
 
 def _option(field: Any, value: Any) -> tuple[str, Any]:

@@ -15,7 +15,7 @@ from taskq.text.duration import parse_duration
         ("1h30m", 5400.0),
         ("1 h 30 m", 5400.0),
         (" 2d ", 172800.0),
-        ("1.5M", 90.0),
+        ("1.5m", 90.0),
         ("90 Seconds", 90.0),
         ("1 hour 5 min", 3900.0),
         ("0.1s", 0.1),

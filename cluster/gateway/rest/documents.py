@@ -61,7 +61,7 @@ from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.messages.terms import default_retries
 from taskq.primitives.slices import Steps, finish
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
-from taskq.text.rate import parse_rate
+from taskq.text.rate import parse_new_rate
 from taskq.text.waiting_text import waiting_text
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.workflows.plan import reading
@@ -278,7 +278,7 @@ def _check_graph(values: dict[str, Any]) -> Steps[None]:
     arguments of all its tasks. So if any of them has that header, the graph gets the header too.
     """
     codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
-    yield from reading(values["payload"], codec, values["queue"])  # raises for an invalid graph
+    yield from reading(values["payload"], codec, values["queue"], is_stored=False)
     if HIDE_ARGS_HEADER.encode() in values["payload"]:
         values["headers"].setdefault(HIDE_ARGS_HEADER, "yes")
 
@@ -316,7 +316,7 @@ def _take_rate(shape: type, properties: dict[str, Any]) -> dict[str, Any]:
         raise ValueError("period: cannot be combined with a rate such as 500/m")
     if len(properties["rate"]) > RATE_LENGTH_MAX:
         raise ValueError("rate: must be a number, or a string such as 500/m")
-    rate, period_ms = parse_rate(properties.pop("rate"))
+    rate, period_ms = parse_new_rate(properties.pop("rate"))
     return {"rate": rate, "period_ms": period_ms}
 
 

@@ -68,7 +68,6 @@ from taskq.client.display.notation import REST, converted
 from taskq.commands import ClaimTask, Ping, SubmitTask
 from taskq.cron.schedules import put_warnings
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, TaskqError
-from taskq.messages.flow import PutLimit
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.maps import Pair, SetKey
 from taskq.messages.schedules import BackfillSchedule, PutSchedule
@@ -77,7 +76,6 @@ from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
 from taskq.telemetry.trace_context import carrying, context_of
-from taskq.text.duration import duration_warning
 
 _PING_SECS = 2.0
 # A claim in a URL: the id of a task, a dot, and the token that identifies the worker's lease.
@@ -184,7 +182,6 @@ class _Handlers:
         self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
         """Handles a route that maps directly to one command."""
-        rate = properties.get("rate")  # kept in its unparsed form for `_warning_headers`
         # A signal is a message to a workflow. With `check`, the client asks to have it validated.
         wants_check = route.command is Signal and take_check(properties)
         names = names_in_path(request)
@@ -202,7 +199,7 @@ class _Handlers:
         command = await complete(self._broker, caller, repeatable(request, scope, command))
         reply = await self._call(request, caller, command)
         response = await _response(request, route, reply)
-        response.headers.update(_warning_headers(command, rate))
+        response.headers.update(_warning_headers(command))
         return response
 
     async def _signal(
@@ -413,17 +410,9 @@ async def _answer_response(
     return response
 
 
-def _warning_headers(command: Any, rate: object) -> dict[str, str]:
-    """Returns the header that warns about a questionable schedule or rate limit, if needed.
-
-    A header is used because these responses have no body. `rate` is the request's original,
-    unparsed property.
-    """
-    text = ""
-    if type(command) is PutSchedule:
-        text = " ".join(put_warnings(command))
-    elif type(command) is PutLimit and isinstance(rate, str):
-        text = duration_warning(rate)
+def _warning_headers(command: Any) -> dict[str, str]:
+    """Returns the header that warns about a questionable schedule, whose response has no body."""
+    text = " ".join(put_warnings(command)) if type(command) is PutSchedule else ""
     if not text:
         return {}
     return {WARNING_HEADER: text.encode("ascii", "backslashreplace").decode()}

@@ -9,11 +9,11 @@ from datetime import UTC, datetime, time, timedelta
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected, pass_client, warn
+from taskq.cli.command import Command, cluster_options, connected, pass_client
 from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import count_text, date_text
 from taskq.client import Client
-from taskq.text.duration import duration_warning, parse_duration_ms
+from taskq.text.duration import MonthsOrYears, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.text.waiting_text import block_words
 
@@ -24,21 +24,22 @@ def end_of(text: str, now: datetime) -> datetime:
     `text` is a time of day, a date, or a duration with a unit. The default time zone is the local
     one. Raises click.BadParameter if `text` is invalid.
     """
-    warn(duration_warning(text))  # Warns only if the unit is ambiguous, as in "5M".
-    text = plain(text).upper()  # `plain` removes surrounding quotes and invisible characters.
+    text = plain(text)  # `plain` removes surrounding quotes and invisible characters.
     try:
         if re.match("[0-9]{1,2}:", text):  # A time of day, such as 14:00.
             if text[1] == ":":
                 text = "0" + text  # The ISO format requires two digits for the hour.
-            time_of_day = time.fromisoformat(text)
+            time_of_day = time.fromisoformat(text.upper())
             today = now.astimezone(time_of_day.tzinfo).date()
             end = datetime.combine(today, time_of_day)
             if end.astimezone() <= now:
                 end += timedelta(days=1)
             return end.astimezone()
         if "-" in text:  # A date, such as 2027-01-31.
-            return datetime.fromisoformat(text).astimezone()
+            return datetime.fromisoformat(text.upper()).astimezone()
         return now + timedelta(milliseconds=int(parse_duration_ms(text)))
+    except MonthsOrYears as error:
+        raise click.BadParameter(str(error), param_hint="--until") from None
     except ValueError, OverflowError:
         expected = "a time of day, a date or a duration, such as 14:00, 2027-01-31T08:00Z or 2h"
         raise click.BadParameter(expected, param_hint="--until") from None

@@ -6,13 +6,13 @@ is closed, no task that uses it can start.
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, pass_client, warn
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, pass_client
 from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import count_text, date_text
 from taskq.client import Client
 from taskq.limits import CONCURRENCY_MAX
-from taskq.text.duration import duration_text, duration_warning
-from taskq.text.rate import parse_rate, rate_text
+from taskq.text.duration import duration_text
+from taskq.text.rate import parse_new_rate, rate_text
 from taskq.text.spelling import plain
 
 
@@ -71,10 +71,9 @@ def put_limit(
     as_json: bool,
 ) -> None:
     """Create or replace a limit. An omitted option means unlimited."""
-    warn(duration_warning(rate or ""))  # Warns only if the unit is ambiguous, as in "5/M".
     try:
         if rate is not None:
-            rate = rate_text(*parse_rate(plain(rate)))  # Validate and normalize the text.
+            rate = rate_text(*parse_new_rate(plain(rate)))  # Validate and normalize the text.
     except ValueError as error:
         raise click.BadParameter(str(error).removeprefix("rate: "), param_hint="--rate") from None
     with connected(url, request_timeout) as client:

@@ -50,7 +50,7 @@ from taskq.errors import NotFound, TaskqError
 from taskq.messages.schedules import CATCH_UPS, OVERLAPS, TIME_COUNT_MAX, ListSchedules
 from taskq.messages.terms import REPLACE
 from taskq.results import TaskState
-from taskq.text.duration import duration_warning, parse_duration_ms
+from taskq.text.duration import MonthsOrYears, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.worker.declaration import sentences
 
@@ -92,9 +92,10 @@ def _parse_date(text: str, timezone: str, option: str) -> datetime:
 
 def _parse_past_time(text: str, timezone: str, option: str) -> datetime:
     """Parses a date, or a duration that is counted back from now."""
-    warn(duration_warning(text))
     try:
         return datetime.now(UTC) - timedelta(milliseconds=float(parse_duration_ms(plain(text))))
+    except MonthsOrYears as error:
+        raise click.BadParameter(str(error), param_hint=option) from None
     except ValueError, OverflowError:
         return _parse_date(text, timezone, option)
 

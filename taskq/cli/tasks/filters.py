@@ -11,7 +11,7 @@ import click
 from taskq.cli.completion import queue_names
 from taskq.client.display.notation import FILTER_WORDS
 from taskq.client.features.search import TaskFilter
-from taskq.text.duration import parse_duration
+from taskq.text.duration import MonthsOrYears, parse_duration
 from taskq.text.spelling import plain
 
 STATES = list(FILTER_WORDS.values())
@@ -41,6 +41,8 @@ class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 
                 moment = datetime.fromisoformat(text.upper()).astimezone(UTC)
             else:
                 moment = datetime.now(UTC) - timedelta(seconds=parse_duration(text))
+        except MonthsOrYears as error:
+            self.fail(str(error), param, ctx)
         except ValueError, OverflowError:
             forms = "how long ago, such as 2h, nor a date, such as 2027-01-31T08:00"
             self.fail(f"{value!r} is neither {forms}", param, ctx)

@@ -31,9 +31,7 @@ from taskq.messages.flow import (
     WeighLane,
 )
 from taskq.primitives.exact import exact
-from taskq.text.duration import duration_warning
-from taskq.text.rate import parse_rate, rate_text
-from taskq.warning import warn_caller
+from taskq.text.rate import parse_new_rate, rate_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +78,7 @@ class AsyncLimits(ClientPart):
             period_ms = 1_000  # Has no effect, because the count is unlimited.
         else:
             # `exact` converts an enum member to its value. `str` alone might return its name.
-            count, period_ms = parse_rate(str(exact(rate)))
-        # Warn about a rate such as "5/M", in which M means minutes and not months.
-        warn_caller(duration_warning(str(rate)))
+            count, period_ms = parse_new_rate(str(exact(rate)))
         await self._client.call(PutLimit(name, count, period_ms, running_max))
 
     async def delete(self, name: str) -> None:

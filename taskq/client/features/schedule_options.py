@@ -8,11 +8,11 @@ from taskq.client.calls.moment import Duration, duration_ms, outside_range, wall
 from taskq.client.submission import TaskSpec, passed_of
 from taskq.client.submitting.marks import marked
 from taskq.cron.due_times import check_cron, zone_of
-from taskq.cron.schedules import canonical, put_warnings, timing_of
+from taskq.cron.schedules import canonical, check_steps, put_warnings, timing_of
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
 from taskq.primitives.exact import all_exact, exact
 from taskq.registry import MESSAGE_OF
-from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.duration import parse_duration
 from taskq.text.spelling import plain
 from taskq.warning import warn_caller
 
@@ -68,6 +68,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
         command = command._replace(timezone=zone_name(command.timezone))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
+        check_steps(command.cron)
         now_ms = int(time.time() * 1000)
         never_due_reason = timing_of(command, now_ms).why_never(now_ms)
         if never_due_reason:
@@ -76,11 +77,8 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
         raise TypeError(f"schedule {name}: {error}") from None
     except ValueError as error:
         raise ValueError(f"schedule {name}: {error}") from None
-    durations = (options.get("every"), options.get("jitter"), options.get("grace"))
-    warnings = [duration_warning(duration) for duration in durations if isinstance(duration, str)]
-    for text in [*warnings, *put_warnings(requested)]:
-        if text:
-            warn_caller(f"Schedule {name}: {text}")
+    for text in put_warnings(requested):
+        warn_caller(f"Schedule {name}: {text}")
     return command
 
 

@@ -14,10 +14,8 @@ from taskq.errors import InvalidRequest, TaskqError
 from taskq.messages.flow import NewTask, Submit
 from taskq.messages.terms import PAST_CAPS, read_terms, write_tags
 from taskq.primitives.exact import exact
-from taskq.text.duration import duration_warning
-from taskq.text.rate import plain_rate
+from taskq.text.rate import parse_new_rate, rate_text
 from taskq.text.refusal_text import UPGRADE_ADVICE, advises_upgrade, is_unknown_term
-from taskq.warning import warn_caller
 
 
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
@@ -108,10 +106,7 @@ def as_rate(value: Any, name: str) -> str:
     rate = exact(value)
     if type(rate) not in (str, int, float):
         raise TypeError(f'{name}: must be a rate such as "10/s", not {type(value).__name__}')
-    text = str(rate)
-    if "M" in text:  # "10/M" is read as 10 per minute, but the user may have meant per month.
-        warn_caller(duration_warning(text))
-    written: str = plain_rate(text, name)
+    written: str = rate_text(*parse_new_rate(str(rate), name))
     return written
 
 

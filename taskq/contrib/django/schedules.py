@@ -4,7 +4,6 @@
 """
 
 import functools
-import inspect
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Unpack, overload
@@ -19,6 +18,7 @@ from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import Task, is_task, task_backends
 from taskq.contrib.django.options import BackendOptions
 from taskq.functions.encryption import FIXED_NONCE
+from taskq.typed.declarations import declared_signature
 
 
 class _Options(ScheduleOptions, total=False):
@@ -100,7 +100,7 @@ def _spec(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) 
             raise TypeError(f"args must be a list, not {args!r}")
         context = [None] if task.takes_context else []
         # Check the outermost signature, because a decorator may supply some arguments itself.
-        inspect.signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+        declared_signature(task.func, follow=False).bind(*context, *args, **kwargs)
         call = results.new_result(task, task_id="", args=args, kwargs=kwargs)
     except TypeError as error:
         raise TypeError(f"periodic: {task.module_path}: {error}; check args and kwargs") from None

@@ -13,7 +13,7 @@ code. A *put* is the definition of one schedule, a `PutSchedule`.
 
 from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
-from taskq.cron.schedules import canonical, timing_of
+from taskq.cron.schedules import canonical, check_steps, timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
@@ -95,6 +95,7 @@ def _check(
     # counted. It may depend on `wall`, so it can differ even if the definition is the same.
     if existing is not None and existing.timing._replace(anchor=timing.anchor) == timing:
         return  # The timing is unchanged.
+    check_steps(put.cron)
     if effort.steps >= STEPS_MAX:
         return  # The command has used up its budget for searching.
     if timing.following(wall, effort):

@@ -12,5 +12,5 @@ template is a copy of the worker that has none of these, and never changes.
 - `connections`: closes inherited connections to databases and other servers.
 - `files`: gives each process its own position in the files that the app reads.
 - `threads`: finds the threads that a fork loses.
-- `hazards`: words the warning about everything that the fork breaks.
+- `hazards`: names everything that a fork would break. The worker then starts fresh processes.
 """

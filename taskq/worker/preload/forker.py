@@ -6,8 +6,8 @@ in the worker, and asks the template over a socket to fork each new pool process
 
 import asyncio
 import contextlib
-import logging
 import os
+import signal
 import socket
 import sys
 import weakref
@@ -20,18 +20,19 @@ from taskq.functions.target import WorkerError
 from taskq.worker.executors.calls.workload import Workload
 from taskq.worker.executors.pool import pipe
 from taskq.worker.preload import connections, files, inheritance, template, threads
-from taskq.worker.preload.hazards import Hazards, idle_loops
+from taskq.worker.preload.hazards import Hazards, UnsafeToFork, idle_loops, random_generators
 from taskq.worker.preload.transport import ForkedTransport
 
 assert sys.platform != "win32", "imported only where there is a fork"
-
-_log = logging.getLogger("taskq.worker")
 
 _TEMPLATE_DIED = "The process that forks the pool's processes (preload) has died."
 
 
 class Forker:
-    """A `Launcher` that forks. Creating it forks the template, or raises WorkerError."""
+    """A `Launcher` that forks. Creating it forks the template.
+
+    Raises UnsafeToFork if the fork would break a part of the app, and WorkerError if it fails.
+    """
 
     is_forking = True
 
@@ -42,7 +43,7 @@ class Forker:
                 " greenlets would run in every forked process. Start the worker without it."
             )
         self.title = workload.title
-        self._pid, self._control, self._hazards = _fork_outside_loop(workload)
+        self._pid, self._control = _fork_outside_loop(workload)
         # The finalizer also ends the template if the worker is never run.
         self._end_template = weakref.finalize(self, _end, self._control, self._pid, os.getpid())
         self._unpacker = pipe.unpacker()
@@ -58,9 +59,6 @@ class Forker:
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._control, self._receive)
-        # The fork happens before the worker has set up its log, so the warning waits until now.
-        if warning := self._hazards.warning():
-            _log.warning("%s", warning)
 
     async def launch(
         self, protocol: asyncio.SubprocessProtocol, mark: str, stacks: int | None
@@ -149,7 +147,7 @@ class Forker:
             transport.orphaned()
 
 
-def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket, Hazards]:
+def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket]:
     """Forks the template while the caller's event loop, if any, is hidden from asyncio.
 
     Otherwise, pool processes would appear to run inside that loop. Also, Django keeps separate
@@ -165,10 +163,10 @@ def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket, Hazards]
         callers_loop.resume()
 
 
-def _fork_template(workload: Workload) -> tuple[int, socket.socket, Hazards]:
-    """Forks the template. Returns its process id, the socket to it, and what the fork has broken.
+def _fork_template(workload: Workload) -> tuple[int, socket.socket]:
+    """Forks the template. Returns its process id, and the socket to it.
 
-    Raises WorkerError or OSError.
+    Raises UnsafeToFork, WorkerError or OSError.
     """
     connections.close_known()
     read_only = files.read_only_files()
@@ -176,10 +174,18 @@ def _fork_template(workload: Workload) -> tuple[int, socket.socket, Hazards]:
     servers = connections.lost_servers()
     shared_files = files.shared_files(read_only)
     loops = idle_loops()
+    generators = random_generators()
     inheritance.prepare_fork()
     thread_ids = threads.native_ids()
     pid, control = template.fork_template(workload, read_only)
-    return pid, control, Hazards(threads.lost_threads(thread_ids), servers, shared_files, loops)
+    # Only the fork itself shows which native threads their libraries restart.
+    hazards = Hazards(threads.lost_threads(thread_ids), servers, shared_files, loops, generators)
+    if any(hazards):
+        # Kill the template, because a lock that a lost thread has held could keep it from exiting.
+        os.kill(pid, signal.SIGKILL)
+        _end(control, pid, os.getpid())
+        raise UnsafeToFork(hazards.explanation())
+    return pid, control
 
 
 def _end(control: socket.socket, template_pid: int, worker_pid: int) -> None:

@@ -1,11 +1,14 @@
-"""Describes the parts of the app that will not work in forked pool processes.
+"""Describes the parts of the app that would not work in forked pool processes.
 
-The worker only warns, because it cannot know whether the tasks use these parts.
+The worker cannot know whether tasks use these parts, so any of them rules out forking.
 """
 
 import asyncio
 import contextlib
 import gc
+import random
+import sys
+import tempfile
 from typing import NamedTuple
 
 from taskq.client.runtime.loop_thread import is_shared
@@ -18,24 +21,46 @@ class Hazards(NamedTuple):
     servers: list[str]  # the addresses to which the app is connected
     files: list[str]
     loops: list[str]
+    generators: list[str]
 
-    def warning(self) -> str | None:
-        """Returns a text that names the hazards and the remedy, or None if there are none."""
+    def explanation(self) -> str:
+        """Returns a text that names the hazards and the remedy."""
         findings = [
-            ("Threads that are missing there, so their work hangs or is lost", self.threads),
-            ("Connections that are closed there", self.servers),
-            ("Files in which all processes share one position", self.files),
-            ("Event loops that may hang there", self.loops),
+            ("Threads that would be missing", self.threads),
+            ("Connections that would be closed", self.servers),
+            ("Files in which all processes would share one position", self.files),
+            ("Event loops that might hang", self.loops),
+            ("Random generators that would repeat their numbers", self.generators),
         ]
         sentences = [f"{finding}: {', '.join(names)}." for finding, names in findings if names]
-        if not sentences:
-            return None
         return (
-            "With --preload, parts of the imported app do not work in the forked processes that run"
-            f" its tasks. {' '.join(sentences)} If tasks need these, move the code that creates"
-            " them from the import to an @app.on_process_start hook, or start the worker without"
-            " --preload."
+            "--preload is not used, because parts of the app would not work in forked processes."
+            f" {' '.join(sentences)} To use it, create them in an @app.on_process_start hook."
         )
+
+
+class UnsafeToFork(Exception):
+    """Raised if the app has hazards. The message explains them."""
+
+
+def random_generators() -> list[str]:
+    """Returns the names of the random generators that a fork would copy without a new seed."""
+    numpy_random = sys.modules.get("numpy.random")
+    kinds: tuple[type, ...] = (random.Random,)
+    # The global generators get a new seed, and `tempfile` replaces its own after a fork.
+    renewed = [random._inst, getattr(vars(tempfile)["_name_sequence"], "_rng", None)]
+    if numpy_random is not None:
+        kinds += (numpy_random.Generator, numpy_random.RandomState)
+        renewed.append(numpy_random.mtrand._rand)
+    return sorted(
+        {
+            _name_of(value)
+            for value in gc.get_objects()
+            if issubclass(type(value), kinds)
+            and not issubclass(type(value), random.SystemRandom)
+            and not any(value is other for other in renewed)
+        }
+    )
 
 
 def idle_loops() -> list[str]:
@@ -56,11 +81,11 @@ def idle_loops() -> list[str]:
     return sorted(names)
 
 
-def _name_of(loop: asyncio.AbstractEventLoop) -> str:
-    """Returns the module variable that holds a loop, or else the name of the loop's class."""
-    for holder in gc.get_referrers(loop):
+def _name_of(wanted: object) -> str:
+    """Returns the module variable that holds an object, or else the name of the object's class."""
+    for holder in gc.get_referrers(wanted):
         if type(holder) is dict and "__name__" in holder:
             for variable, value in list(holder.items()):
-                if value is loop:
+                if value is wanted:
                     return f"{holder['__name__']}.{variable}"
-    return type(loop).__name__
+    return type(wanted).__name__

@@ -216,13 +216,13 @@ def test_a_wrapper_may_take_other_values_than_the_function_below_it(is_strict):
     assert outcome(app, app.task(name="year")(wrapper), day=400).result == b"2"
 
 
-def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace(caplog):
+def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace():
     def sync(session=None, user=None):
         pass
 
     task = taskq.App().task(name="sync", unique=["user"])(wrapping(unreadable, sync))
-    assert task.spec(1).unique != task.spec(2).unique
-    assert caplog.text.count("unique: pass 'user' by keyword") == 1
+    with pytest.raises(TypeError, match="unique: pass 'user' by keyword"):
+        task.spec(1)
     assert task.spec(user=1).unique != task.spec(user=2).unique
 
 

@@ -152,17 +152,26 @@ def test_the_test_broker_goes_before_the_url_of_an_app(
     assert not list(broker.client().queues())
 
 
+def run_batch(broker: Broker, app: taskq.App, returned: object) -> list[taskq.Handle[Any]]:
+    """Runs one batch of two tasks whose function returns this value, and returns their handles."""
+    balance = app.task(name="balance", batch=2)(lambda customers: returned)
+    handles = [balance.submit(customer) for customer in ("ann", "bob")]
+    broker.run(app)
+    return handles
+
+
+@pytest.mark.parametrize("returned", [[1, 2], (1, 2), range(1, 3), {"ann": 1, "bob": 2}.values()])
+def test_each_task_of_a_batch_gets_its_item_of_a_sequence(broker: Broker, returned: object) -> None:
+    with taskq.App(broker.url) as app:
+        handles = run_batch(broker, app, returned)
+        assert [handle.result(timeout=0) for handle in handles] == [1, 2]
+
+
 @pytest.mark.parametrize(
-    ("make", "wanted"),
-    [(len, 1), (lambda _: {1: 7}.values(), 7)],
+    "returned", [{"ann": 1, "bob": 2}, {1, 2}, 2, "ab", bytearray(2), iter([1, 2]), object()]
 )
-def test_a_batch_that_returns_no_list_has_done_its_work(make, wanted):
-    with Broker() as broker, taskq.App(broker.url) as app:
-
-        @app.task(batch=2)
-        def charge(orders):
-            return make(orders)
-
-        handle = charge.submit(-7)
-        broker.run(app)
-        assert handle.result(timeout=0) == wanted
+def test_a_batch_result_that_is_no_list_is_refused(broker: Broker, returned: object) -> None:
+    with taskq.App(broker.url) as app:
+        for handle in run_batch(broker, app, returned):
+            with pytest.raises(taskq.TaskFailed, match="returns None or a list"):
+                handle.result(timeout=0)

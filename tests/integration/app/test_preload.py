@@ -254,7 +254,7 @@ def inherited():
     assert "--preload" not in lab.log()
 
 
-def test_another_connection_of_the_import_appears_closed_and_is_named(lab):
+def test_with_another_connection_each_process_opens_its_own(lab):
     with socket.create_server(("127.0.0.1", 0)) as server:
         host, port = server.getsockname()
         connected = f"""
@@ -266,10 +266,12 @@ def receive():
     return connection.recv(100).decode()
 """
         work(lab, "--concurrency=1", shop=SHOP + connected)
-        with server.accept()[0] as accepted:
-            accepted.sendall(b"for the main process")
-            assert lab.result("receive") == ""
-    assert f"Connections that are closed there: {host}:{port}." in lab.log()
+        server.settimeout(60)
+        with server.accept()[0] as of_worker, server.accept()[0] as of_pool_process:
+            of_worker.sendall(b"for the main process")
+            of_pool_process.sendall(b"for the pool process")
+            assert lab.result("receive") == "for the pool process"
+    assert f"Connections that would be closed: {host}:{port}." in lab.log()
 
 
 def test_what_is_buffered_for_a_file_is_written_once(lab):

@@ -207,6 +207,23 @@ def test_an_undo_takes_the_options_of_its_function_but_no_key(shop, broker, bill
     assert [task.max_retries for task in shop.client.tasks(name="refund")] == [7, 7]
 
 
+def test_a_misspelt_lane_refuses_a_submit_but_not_a_stored_undo(shop, broker, billing):
+    billing.task(name="refund", lane="custmer")(lambda customer, **details: None)
+    broker.run(billing)
+    with pytest.raises(taskq.InvalidRequest, match="no argument 'custmer'"):
+        shop.by_name("refund").submit("ann")
+
+    @shop.workflow(name="checkout", queue="shop")
+    def checkout():
+        taskq.undo(shop.by_name("refund").spec("ann"))
+        raise taskq.NoRetry("sold out")
+
+    checkout.submit()
+    broker.run(shop)
+
+    assert len(list(shop.client.tasks(name="refund"))) == 1
+
+
 def test_a_part_whose_result_is_needed_keeps_it_despite_its_function(shop, broker, billing):
     billing.task(name="price", keep_result=False)(lambda: 17)
     billing.task(name="double")(lambda price: 2 * price)

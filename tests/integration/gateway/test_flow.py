@@ -178,18 +178,37 @@ def test_past_due_times_are_filled_in(ask: Door) -> None:
 
 
 def test_lines_of_other_tools_and_warnings(ask: Door) -> None:
-    body = {"queue": "past", "cron": "CRON_TZ=Asia/Tokyo */90 9 ? * SAT-SUN"}
+    body = {"queue": "past", "cron": "CRON_TZ=Asia/Tokyo */45 9 ? * SAT-SUN"}
     warning = ask.client.put("/v1/schedules/pasted", json=body).headers["Taskq-Warning"]
     shown = ask("GET schedules/pasted")
-    assert (shown["cron"], shown["timezone"]) == ("*/90 9 * * SAT,SUN", "Asia/Tokyo")
+    assert (shown["cron"], shown["timezone"]) == ("*/45 9 * * SAT,SUN", "Asia/Tokyo")
     assert shown["warnings"] == [warning]
     ask("DELETE schedules/pasted", 204)
     answer = ask.client.put("/v1/limits/monthly", json={"rate": "100/M"})
-    assert "not months" in answer.headers["Taskq-Warning"]
-    ask("DELETE limits/monthly", 204)
+    assert answer.status_code == 400
+    assert "minutes or months" in answer.text
     declared = ask("PUT apps/shop/release", schedules=[{"name": "a", **body}], modules=["shop"])
     assert (declared["changed"], declared["warnings"]) == (["a"], [f"Schedule a: {warning}"])
     assert ask("PUT apps/shop/release", schedules=[], version="2")["dropped"] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("PUT", "schedules/s", {"queue": "past", "cron": "@every 1M"}),
+        ("PUT", "schedules/s", {"queue": "past", "cron": "0 */48 * * *"}),
+        ("POST", "queues/past/tasks", {"lane": "a", "lane_rate": "5/M"}),
+        (
+            "POST",
+            "queues/past/tasks",
+            {"name": "taskq.graph", "kwargs": {"parts": [{"name": "a", "delay": "1M"}]}},
+        ),
+    ],
+)
+def test_a_misleading_time_is_refused(ask: Door, method: str, path: str, body: object) -> None:
+    answer = ask.client.request(method, f"/v1/{path}", json=body)
+    assert answer.status_code == 400
+    assert "write " in answer.text
 
 
 @pytest.mark.parametrize("key", ["plain", "a/b ?#%2Fä\n"])

@@ -102,13 +102,11 @@ def test_mistakes_on_the_command_line(broker: Broker, options: str) -> None:
 def test_warnings_name_the_line_of_the_caller(broker: Broker) -> None:
     client, app = broker.client(), taskq.App()
     with pytest.warns(UserWarning, match="means") as warned:  # noqa: PT031
-        client.schedules.put("s", TICK, cron="*/90 * * * *")
-        client.schedules.put("t", TICK, every=60, jitter="1M")
-        client.limits.put("bank", rate="100/M")
-        app.periodic(cron="@every 1M", name="u")(TICK)
+        client.schedules.put("s", TICK, cron="*/45 * * * *")
+        app.periodic(cron="*/45 * * * *", name="u")(TICK)
     first = warned[0].lineno
     assert [(one.filename, one.lineno - first) for one in warned] == [
-        (__file__, line) for line in range(4)
+        (__file__, line) for line in range(2)
     ]
     assert client.schedules["s"].status().warnings == [str(warned[0].message).partition(": ")[2]]
 
@@ -116,11 +114,7 @@ def test_warnings_name_the_line_of_the_caller(broker: Broker) -> None:
 @pytest.mark.parametrize(
     ("line", "warning"),
     [
-        ("schedules put s q --every 1M", "M means minutes"),
-        ("schedules put s q --every 1h --ttl 6M", "M means minutes"),
         ("schedules put s q --every 1d --timezone Europe/Berlin", "ignores the timezone"),
-        ("limits put bank --rate 100/M", "M means minutes"),
-        ("block tick --until 1M", "M means minutes"),
         ("block tick --until 1m", ""),
         ("schedules put s q --every PT1M", ""),
     ],
@@ -130,6 +124,46 @@ def test_warnings_on_the_command_line(line: str, warning: str) -> None:
         outcome = CliRunner().invoke(cli, [*line.split(), "--url", broker.url])
     assert (outcome.exit_code, outcome.stderr.count("Warning: ")) == (0, bool(warning))
     assert warning in outcome.stderr
+
+
+@pytest.mark.parametrize(
+    ("timing", "advice"),
+    [
+        ({"every": "1M"}, "write m for minutes"),
+        ({"cron": "@every 1M"}, "write m for minutes"),
+        ({"every": 60, "jitter": "1M"}, "write m for minutes"),
+        ({"every": 60, "grace": "6 M"}, "write m for minutes"),
+        ({"cron": "0 */48 * * *"}, "write every='48h'"),
+    ],
+)
+def test_a_misleading_timing_is_refused(broker: Broker, timing: Any, advice: str) -> None:
+    with pytest.raises(ValueError, match=advice):
+        broker.client().schedules.put("s", TICK, **timing)
+    with pytest.raises(ValueError, match=advice):
+        taskq.App().periodic(TICK, name="s", **timing)
+
+
+def test_a_limit_with_a_capital_m_is_refused(broker: Broker) -> None:
+    with pytest.raises(ValueError, match="write m for minutes"):
+        broker.client().limits.put("bank", rate="100/M")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "schedules put s q --every 1M",
+        "schedules put s q --every 1h --ttl 6M",
+        "schedules backfill s --since 1M",
+        "limits put bank --rate 100/M",
+        "block tick --until 1M",
+        "tasks --since 1M",
+    ],
+)
+def test_a_capital_m_is_refused_on_the_command_line(broker: Broker, line: str) -> None:
+    broker.client().schedules.put("s", TICK, every=3600)
+    outcome = CliRunner().invoke(cli, [*line.split(), "--url", broker.url])
+    assert outcome.exit_code == 2
+    assert "minutes or months" in " ".join(outcome.stderr.split())
 
 
 def test_dates_are_in_the_zone_that_the_line_names(broker: Broker) -> None:

@@ -213,11 +213,31 @@ def bare(*args, **kwargs): ...
         (sync, {"lane": "tenant"}, {"tennant": "north"}),
     ],
 )
-def test_a_name_that_the_call_does_not_have_gets_a_warning(function, options, kwargs, caplog):
+def test_a_name_that_the_call_does_not_have_is_refused(function, options, kwargs):
     made = task(function, **options)
-    one, other = made.spec(7, **kwargs), made.spec(8, **kwargs)
-    assert one.unique != other.unique if "unique" in options else one.lane is None
-    assert caplog.text.count(f"{next(iter(options))}: this call has no argument") == 1
+    with pytest.raises(TypeError, match=f"{next(iter(options))}: this call has no argument"):
+        made.spec(7, **kwargs)
+
+
+@pytest.mark.parametrize("option", ["unique", "lane", "tags"])
+def test_a_template_is_refused_because_all_calls_would_share_it(option):
+    template = {option: "customer:{customer}"}
+    advice = f"{option}=lambda customer: f'customer:"
+    with pytest.raises(ValueError, match=advice):
+        task(sync, **template)
+    with pytest.raises(ValueError, match=advice):
+        task(sync).options(**template)
+
+
+def test_a_fixed_key_may_have_other_braces():
+    key = '{"customer": 7} {other}'
+    assert task(sync).options(unique=key).spec(7).unique == key
+
+
+def test_an_optional_keyword_may_be_the_lane():
+    made = task(sync, lane="region")
+    assert made.spec(7).lane is None
+    assert made.spec(7, region="eu").lane == "eu"
 
 
 @pytest.mark.parametrize(

@@ -54,8 +54,8 @@ def test_a_rate_has_one_spelling_on_the_wire(rate):
     assert TaskSpec(queue="q", lane="a", lane_rate=rate).command().terms["lane_rate"] == "10/s"
 
 
-def test_a_rate_warns_of_what_looks_like_months():
-    with pytest.warns(UserWarning, match="M means minutes"):
+def test_a_rate_that_may_mean_months_is_refused():
+    with pytest.raises(ValueError, match="minutes or months"):
         TaskSpec(queue="q", lane="a", lane_rate="10/M").command()
 
 

@@ -5,12 +5,16 @@ import re
 import pytest
 
 from cluster.config.load import load_config
+from cluster.config.mistakes import ConfigError
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import check_cron
-from taskq.cron.schedules import canonical, cron_warnings, put_warnings
+from taskq.cron.schedules import canonical, check_steps, cron_warnings, put_warnings
+from taskq.errors import Refusal
+from taskq.machine.schedules.admission import admitted
 from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import PutSchedule
-from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.duration import parse_duration
+from taskq.text.rate import parse_new_rate, parse_rate
 from tests.unit.server.rig import Rig
 
 
@@ -145,7 +149,6 @@ def test_the_log_has_only_translated_lines():
         (put("0 0 9 ? * 6L *"), "6 is Friday, not Saturday"),
         (put("30 2 * * * 0"), "If 0 is a second: '0 30 2 * * *'"),
         (put("* * * * * */5"), "If */5 is a second"),
-        (put("@every 1M"), "minutes, not months"),
         (put(every_ms=86_400_000, timezone="Europe/Berlin", start_wall_ms=1), "exactly 1 d"),
     ],
 )
@@ -181,19 +184,62 @@ def test_invalid_iso_8601(text):
         parse_duration(text)
 
 
-def test_a_capital_m_is_minutes_with_a_warning():
-    assert parse_duration("1M") == 60
-    assert all(map(duration_warning, ["1M", "6 M", "100/M", "5 per M"]))
-    assert not any(map(duration_warning, ["1m", "1H30M", "PT1M", "1MIN", "500MS", "60"]))
+@pytest.mark.parametrize("text", ["1M", "6 M", "1.5M", "1D30M"])
+def test_a_capital_m_is_refused(text):
+    with pytest.raises(ValueError, match="minutes or months"):
+        parse_duration(text)
 
 
-def test_in_the_configuration():
-    def loaded(text):
-        config = load_config(None, {}, {"broker.connection_timeout_secs": text})
-        said = [one for one in config.warnings() if "months" in one]
-        return config.broker.connection_timeout_secs, len(said)
+@pytest.mark.parametrize("text", ["1m", "0H1M", "PT1M", "1MIN", "60000MS", "1M0S"])
+def test_an_m_that_cannot_be_months_is_minutes(text):
+    assert parse_duration(text) == 60
 
-    assert [loaded(text) for text in ("1M", "1m", "PT1M")] == [(60, 1), (60, 0), (60, 0)]
+
+@pytest.mark.parametrize("text", ["5/M", "5 per M", "5 PER M"])
+def test_a_rate_with_a_capital_m_is_refused_unless_it_is_stored(text):
+    assert parse_rate(text) == (5, 60_000)
+    with pytest.raises(ValueError, match="minutes or months"):
+        parse_new_rate(text)
+
+
+def test_a_capital_m_is_refused_in_the_configuration():
+    with pytest.raises(ConfigError, match="write m for minutes"):
+        load_config(None, {}, {"broker.connection_timeout_secs": "1M"})
+
+
+@pytest.mark.parametrize(
+    "cron",
+    [
+        "*/90 * * * *",
+        "0-59/90 * * * *",
+        "0 */48 * * *",
+        "0 0 */45 * *",
+        "0 0 1 JAN/18 *",
+        "0 0 * * MON/14",
+        "*/120 * * * * *",
+    ],
+)
+def test_the_leader_refuses_a_step_that_is_larger_than_its_field(cron):
+    refusal = Rig().peer().ask(put(cron))
+    assert "not every" in refusal.message
+
+
+@pytest.mark.parametrize(
+    "cron", ["*/60 */24 */31 */12 */7", "*/45 * * * *", "0 9 */100,1-7 * MON", "@daily", ""]
+)
+def test_a_step_that_fits_its_field_or_is_in_a_list_is_accepted(cron):
+    assert check_steps(cron) is None
+
+
+def test_a_stored_schedule_with_a_large_step_can_be_declared_again(monkeypatch):
+    rig = Rig()
+    stored = put("0 */48 * * *")
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr("taskq.machine.schedules.admission.check_steps", print)
+        rig.peer().ask(stored)
+    state = rig.replica.machine.state
+    assert admitted(state, stored, state.wall) == stored
+    assert isinstance(admitted(state, stored._replace(name="new"), state.wall), Refusal)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ contains the member tasks, and the combined result contains their outcomes. The 
 the individual tasks.
 """
 
-from collections.abc import Iterator, Mapping, Sequence, ValuesView
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 
 import msgpack
@@ -13,8 +13,10 @@ import msgpack
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.function import Ended, FunctionCall, PayloadError
 from taskq.results import ClaimedTask
-from taskq.typed.shape import kind_of, log
-from taskq.warning import warn_once
+from taskq.typed.shape import kind_of
+
+# These sequences are single values.
+_TEXTS = (str, bytes, bytearray, memoryview)
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
@@ -105,21 +107,7 @@ class BatchCall(FunctionCall):
         count = len(self._members)
         if hasattr(value, "tolist"):  # a NumPy array
             value = value.tolist()
-        is_list = isinstance(value, Sequence | ValuesView) and not isinstance(value, str | bytes)
-        mapping_values = value.values() if isinstance(value, Mapping) else ()
-        has_errors = any(isinstance(item, Exception) for item in mapping_values)
-        if isinstance(value, Iterator) or has_errors:
-            # Reporting success could lose work: a lazy iterator may not have processed the tasks
-            # yet, and exceptions in a dict mean that some tasks have failed.
-            raise PayloadError(f"A batch function returns None or a list, not {kind_of(value)}.")
-        results = list(value) if is_list else [value] * count
-        has_failures = any(isinstance(result, BaseException) for result in results)
-        is_kept = any(state_of(member.run).keeps_result for member in self._members)
-        if not is_kept and not has_failures:
-            results = [None] * count  # nobody reads the value, so it need not match the tasks
-        elif value is not None and not is_list:  # the work is done, so a warning is enough
-            text = f"returns {kind_of(value)}, not a list. Each task of the batch gets that result."
-            warn_once(log, f"The batch function {self.run.name} {text}")
+        results = self._results_in(value)
         if len(results) != count:
             raise PayloadError(
                 f"A batch function returns None or a list with a result for each task; it got "
@@ -128,6 +116,26 @@ class BatchCall(FunctionCall):
         pairs = zip(self._members, results, strict=True)
         outcomes = [_outcome_of(member, result) for member, result in pairs]
         return Ended(ok=True, result=self._pack(outcomes))
+
+    def _results_in(self, value: object) -> list[Any]:
+        """Returns the results in a return value. Raises PayloadError if it is no list of them."""
+        count = len(self._members)
+        if value is None or isinstance(value, BaseException):
+            return [value] * count
+        items = value.values() if isinstance(value, Mapping) else value
+        has_failures = isinstance(items, Sequence | ValuesView) and any(
+            isinstance(item, BaseException) for item in items
+        )
+        is_kept = any(state_of(member.run).keeps_result for member in self._members)
+        # A lazy iterator may not have processed the tasks yet, so success could lose work.
+        if not (is_kept or has_failures or isinstance(value, Iterator | AsyncIterator)):
+            return [None] * count  # nobody reads the value, so it need not match the tasks
+        if isinstance(value, Sequence | ValuesView) and not isinstance(value, _TEXTS):
+            return list(value)
+        raise PayloadError(
+            f"A batch function returns None or a list, not {kind_of(value)}. Return one result for"
+            " each task, in the order of the arguments."
+        )
 
     def raised(self, error: BaseException) -> Ended:
         """Converts the function's exception into an outcome for each task."""

@@ -6,6 +6,7 @@
 
 import asyncio
 import json
+import logging
 import os
 import sys
 from collections.abc import Callable, Coroutine
@@ -15,6 +16,8 @@ from taskq.client.runtime.green import watch_children_cooperatively
 from taskq.compiled.choice import ROOT
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors.runtime.started_programs import MARK_VARIABLE
+
+_log = logging.getLogger("taskq.worker")
 
 # The start-up code of a pool process. While taskq is imported, the app's search path comes last in
 # `sys.path`, so that an app file such as `queue.py` cannot shadow a standard module.
@@ -74,16 +77,20 @@ class Spawner:
     """Starts new interpreters, each of which imports `target`.
 
     They inherit none of the worker's sockets or locks. This works on every operating system.
+    `warning` is logged by `open`, because the worker has not set up its log before that.
     """
 
     is_forking = False
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, warning: str = "") -> None:
+        self._warning = warning
         self.title = str(target)
         self._target = target
 
     def open(self, on_lost: Callable[[WorkerError], None]) -> None:
         """Prepares the loop for child processes."""
+        if self._warning:
+            _log.warning("%s", self._warning)
         watch_children_cooperatively(asyncio.get_running_loop())
 
     async def launch(

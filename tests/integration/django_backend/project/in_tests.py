@@ -4,6 +4,7 @@ import base64
 import os
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from typing import TYPE_CHECKING
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -17,6 +18,9 @@ from taskq.contrib.django import periodic
 from taskq.contrib.django.framework import signals
 from taskq.contrib.django.options import TaskTags
 from taskq.contrib.django.testing import DjangoBroker
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 KEY = base64.urlsafe_b64encode(os.urandom(32)).decode()
 
@@ -171,6 +175,11 @@ class WithOutbox(InTransaction):
     pass
 
 
+@task
+def report(recipients: Sequence[str] = ()):
+    pass
+
+
 class Schedules(SimpleTestCase):
     @with_options(max_retries=1, codec=taskq.Encrypted([KEY]))
     def test_a_schedule_has_the_options_and_the_time_zone_of_the_project(self):
@@ -188,6 +197,9 @@ class Schedules(SimpleTestCase):
             assert broker.run() == 1
             assert urgent.get_result(str(made.id)).return_value == ["secret", 9]
         assert os.environ == before
+
+    def test_an_annotation_may_have_a_name_for_type_checkers(self):
+        assert periodic(report, cron="0 7 * * *") is report
 
     def test_mistakes_are_refused_at_the_import(self):
         for given, options, text in [

@@ -78,6 +78,21 @@ def test_an_invalid_plan_is_refused_and_runs_no_part(app: taskq.App, broker: Bro
         assert text in error_of(handle)
 
 
+@pytest.mark.parametrize("options", [{"delay": "1M"}, {"lane": "a", "lane_rate": "5/M"}])
+def test_a_capital_m_is_refused_unless_the_plan_is_stored(
+    app: taskq.App, broker: Broker, options: dict[str, str]
+) -> None:
+    app.task(name="add")(lambda: 7)
+    plan = {"parts": [PART | options]}
+    with pytest.raises(ValueError, match="minutes or months"):
+        read_command(NewTask, {"name": "taskq.graph", "kwargs": plan}, {"queue": "default"})
+    handle = submit(app, plan)
+    broker.run(app)
+    broker.advance(60)
+    broker.run(app)
+    assert handle.result(0) == 7
+
+
 def test_rest_hides_a_plan_with_hidden_arguments() -> None:
     hidden = {"parts": [PART | {"args": ["secret"], "headers": {"taskq-hide-args": "yes"}}]}
     nested = {"parts": [{"name": "taskq.graph", "kwargs": hidden}]}

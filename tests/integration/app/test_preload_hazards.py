@@ -1,4 +1,4 @@
-"""A worker with `--preload` warns once of what the fork breaks, and of nothing else."""
+"""A worker with `--preload` starts fresh processes if a fork would break the app, and says why."""
 
 import subprocess
 import sys
@@ -13,11 +13,12 @@ pytestmark = pytest.mark.lengthy
 only_on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 APP = """
+IMPORTED_BY = os.getpid()
 app = taskq.App(queue=os.environ["Q"])
 
 @app.task(name="ping")
 def ping():
-    return "pong"
+    return "fresh" if IMPORTED_BY == os.getpid() else "forked"
 """
 
 # An extension with a pool of two threads, which Python does not know.
@@ -57,9 +58,11 @@ def warnings_after(lab: Lab, imported_code: str) -> list[str]:
     """Returns the lines about `--preload` that a worker logs if its import runs this code."""
     lab.write(shop=imported_code + APP)
     lab.work("shop:app", "--preload", "--concurrency=2")
-    assert lab.result("ping") == "pong"
+    is_forked = lab.result("ping") == "forked"
     until(lambda: "succeeded" in lab.log())
-    return [line for line in lab.log().splitlines() if "--preload" in line]
+    warnings = [line for line in lab.log().splitlines() if "--preload" in line]
+    assert is_forked == (not warnings)
+    return warnings
 
 
 def native_pool(lab: Lab, file_name: str) -> str:
@@ -69,9 +72,9 @@ def native_pool(lab: Lab, file_name: str) -> str:
     return f"import ctypes\npool = ctypes.CDLL('./{file_name}')\npool.start()\n"
 
 
-def test_one_warning_names_threads_files_loops_and_the_remedy(lab: Lab) -> None:
+def test_one_warning_names_all_hazards_and_the_remedy(lab: Lab) -> None:
     code = """
-import asyncio, logging.handlers, queue
+import asyncio, logging.handlers, queue, random
 from concurrent.futures import ThreadPoolExecutor
 
 logging.handlers.QueueListener(queue.Queue()).start()
@@ -79,12 +82,14 @@ downloads = ThreadPoolExecutor(thread_name_prefix="downloads")
 downloads.submit(int).result()
 index = open("index", "w+b")
 LOOP = asyncio.new_event_loop()
+CODES = random.Random()
 """
     (warning,) = warnings_after(lab, code)
     assert "WARNING" in warning
-    assert "is lost: downloads, logging.handlers.QueueListener._monitor." in warning
+    assert "missing: downloads, logging.handlers.QueueListener._monitor." in warning
     assert f"one position: {lab.folder.resolve() / 'index'}." in warning
-    assert "may hang there: shop.LOOP." in warning
+    assert "might hang: shop.LOOP." in warning
+    assert "repeat their numbers: shop.CODES." in warning
     assert "@app.on_process_start" in warning
 
 
@@ -92,13 +97,13 @@ LOOP = asyncio.new_event_loop()
 def test_native_threads_are_reported_by_their_name(lab: Lab) -> None:
     code = native_pool(lab, "libtables.so") + "pool.name(b'frames-0', b'frames-1')\n"
     (warning,) = warnings_after(lab, code)
-    assert "is lost: frames." in warning
+    assert "missing: frames." in warning
 
 
 @only_on_linux
 def test_native_threads_without_a_name_are_reported_by_their_library(lab: Lab) -> None:
     (warning,) = warnings_after(lab, native_pool(lab, "libtables-5f3a.so.1"))
-    assert "is lost: libtables." in warning
+    assert "missing: libtables." in warning
 
 
 @only_on_linux
@@ -117,7 +122,7 @@ def test_harmless_native_threads_cause_no_warning(lab: Lab, file_name: str, more
 
 def test_libraries_that_handle_a_fork_cause_no_warning(lab: Lab) -> None:
     code = """
-import asyncio, socket, sqlite3
+import asyncio, random, socket, sqlite3, tempfile
 import grpc, sentry_sdk, urllib3
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter
@@ -146,6 +151,8 @@ provider.add_span_processor(BatchSpanProcessor(ConsoleSpanExporter()))
 
 database = sqlite3.connect("shop.db")
 database.execute("create table orders (id)")
+secrets = random.SystemRandom()
+tempfile.TemporaryDirectory().cleanup()
 journal = open("journal", "a+")
 asyncio.run(asyncio.sleep(0))
 """
