@@ -52,7 +52,8 @@ from taskq.machine.rules.actions import act_on_ids
 from taskq.machine.rules.advance import advance, deregister_worker, next_due
 from taskq.machine.rules.cancel import cancel_task, purge_queue
 from taskq.machine.rules.claim import Granted, claim_task, skip_tokens, with_payloads
-from taskq.machine.rules.dead_letter import delete_dead, redrive_dead
+from taskq.machine.rules.dead_letter import redrive_dead
+from taskq.machine.rules.deletion import delete_dead
 from taskq.machine.rules.outcome import ack, extend_lease, task_result, task_results
 from taskq.machine.rules.release import nack, run_again
 from taskq.machine.rules.removal import next_retention, retain

@@ -81,6 +81,7 @@ class State:
         "age_offset",
         "cancels",
         "counters",
+        "deletion_count",
         "elapsed",
         "ended",
         "finished",
@@ -145,6 +146,7 @@ class State:
         self.wall_moved: tuple[int, int] | None = None if moved is None else tuple(unpack(moved))
         self.settings = load_settings(view.get(keys.SETTINGS))
         self.counters = Counters(view.get(keys.COUNTERS))
+        self.deletion_count = load_deletion_count(view.get(keys.DELETIONS))
         self.step_counts = StepCounts(view.get(keys.STEP_COUNTS))
         self.output_counts = OutputCounts(view.get(keys.OUTPUT_COUNTS))
 
@@ -314,6 +316,12 @@ class State:
             self.names.save()
         self.tasks.end_entry()
 
+    def note_deletion(self) -> None:
+        """Records that a user has deleted data. Each node then erases that data from its files."""
+        if self.runs(levels.ERASURE):
+            self.deletion_count += 1
+            self.view.put(keys.DELETIONS, pack(self.deletion_count))
+
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:
         """Reports a lease that ended without an outcome."""
         self.lost.append(LeaseLost(task.id, task.queue, lease.worker_id, why, task.expiries))
@@ -353,6 +361,12 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
         if state.runs(levels.QUEUE_SHARES) and not (tasks.waiting or tasks.dead):
             state.usage.cover_up_to(None)  # There are no existing tasks to count.
     return Done()
+
+
+def load_deletion_count(record: bytes | None) -> int:
+    """Decodes how often `State.note_deletion` was called."""
+    count: int = 0 if record is None else unpack(record)[0]
+    return count
 
 
 def load_level(record: bytes | None) -> tuple[int, int | None]:

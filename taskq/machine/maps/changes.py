@@ -174,6 +174,7 @@ def delete_key(state: State, command: DeleteKey) -> KeyChanged:
     if command.if_version not in (None, old.version):
         return KeyChanged(changed=False, version=old.version)
     state.memory(Maps).remove(place, old)
+    state.note_deletion()
     return KeyChanged(changed=True, version=0)
 
 
@@ -187,6 +188,8 @@ def clear_map(state: State, command: ClearMap) -> Cleared:
         deleted += 1
         if deleted == ADVANCE_LIMIT or size_before - maps.size >= ENTRY_SIZE_MAX:
             break
+    if deleted:
+        state.note_deletion()
     return Cleared(deleted, more=maps.count_of(command.map) > 0)
 
 

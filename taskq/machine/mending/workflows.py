@@ -12,6 +12,7 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import pairs_of
 from taskq.machine.steps.children import note_end
 from taskq.machine.steps.memory import ChildEnd, Workflows
+from taskq.machine.steps.owners import DELETED, OWNED_BY, OWNER_OF, owned_key
 from taskq.machine.steps.records import (
     CHECK,
     CHORE,
@@ -56,10 +57,25 @@ def recount_workflows(records: StoredState, losses: Losses) -> None:
         counts.is_used = True
         for key in _deadline_keys(records, head):
             records.put(key, b"")
+    _relist_owners(records)
     counts.names = sum(key != keys.STEP_COUNTS for key, _ in records.iterate(keys.STEP_COUNTS))
     if stored is not None or counts.is_used or counts.names:
         totals = list(StepCounts(stored).totals().values())
         records.put(keys.STEP_COUNTS, pack(counts.present, totals, counts.lows))
+
+
+def _relist_owners(records: StoredState) -> None:
+    """Rebuilds the lists of owners, without lost owners and the marks of lost tasks."""
+    delete_all(records, OWNED_BY)
+    for key, owner in records.iterate(OWNER_OF):
+        task_id = key[-ID_SIZE:]
+        if owner == DELETED:
+            if load_head(records, task_id) is None and records.get(HEAD + task_id) is None:
+                records.put(key, None)
+        elif records.get(HEAD + owner) is None:
+            records.put(key, None)
+        else:
+            records.put(owned_key(owner, task_id), b"")
 
 
 def _workflow_ids(records: StoredState) -> list[bytes]:

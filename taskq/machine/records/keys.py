@@ -10,6 +10,7 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     m                              the clocks
     v                              the feature level and `State.age_offset`
     h                              the last jump of the wall clock
+    4                              the number of deletions that users have requested
     e                              the voting members (used only by replication)
     q <queue>                      a queue's settings and counts
     k <worker>                     a worker
@@ -68,6 +69,7 @@ COUNTERS: Final = b"n"
 CLOCKS: Final = b"m"
 LEVEL: Final = b"v"
 WALL_MOVED: Final = b"h"
+DELETIONS: Final = b"4"
 QUEUE: Final = b"q"
 TASK: Final = b"t"
 BUNDLE: Final = b"b"

@@ -131,6 +131,7 @@ def delete_schedule(state: State, command: DeleteSchedule) -> Done | Refusal:
     if command.name not in state.memory(Schedules).by_name:
         return not_found(command.name)
     state.memory(Schedules).remove(command.name)
+    state.note_deletion()
     return Done()
 
 

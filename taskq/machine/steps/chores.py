@@ -10,7 +10,8 @@ The chores are:
     drop      deletes steps for a restart or a redrive, while the task is suspended
     hand on   moves the unread signals of an ended task to the next task with its unique key
     search    finds the signals that an ended task has read, and notifies waiting senders
-    erase     deletes the steps of a deleted task, whose id stays reserved until then
+    erase     deletes the steps of a deleted task, whose id stays reserved until then, and
+              passes on its children (`descendants.py`)
 
 One log entry has a budget of `WORK_MAX` steps. If work remains, the leader immediately continues it
 with an `Advance` command.
@@ -28,9 +29,19 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import answers, handing_on, kept_keys, mailbox, signals, timeouts, undo_log
+from taskq.machine.steps import (
+    answers,
+    descendants,
+    handing_on,
+    kept_keys,
+    mailbox,
+    signals,
+    timeouts,
+    undo_log,
+)
 from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.owners import DELETED
 from taskq.machine.steps.records import (
     ALL,
     BY_FORCE,
@@ -98,8 +109,13 @@ def erase(state: State) -> None:
         (due,) = memory.erasures.take(state.elapsed, 1)
         head = _head_of(state, due.rest)
         head.kept_to = 0  # The scan must not skip any signals.
+        owner = memory.owners.of(head.id)
+        if owner == DELETED:
+            state.note_deletion()
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
+            if owner is not None:
+                descendants.pass_on_child(state, head, step, owner)
             if step.askers:
                 answers.note_outcome(state, head.id, step)
         # Then delete the hashes by which the task recognized duplicate signals.
@@ -109,9 +125,11 @@ def erase(state: State) -> None:
         for _ in range(min(key_count, budget)):
             signals.delete_oldest(state, head)
             memory.work_left -= 1
-        if head.count or head.key_low < head.key_high:
+        has_records = head.count > 0 or head.key_low < head.key_high
+        if has_records or not descendants.pass_on_owned(state, head, owner):
             memory.erasures.add(due.when, head.id)
         else:
+            memory.owners.assign(head.id, None)
             memory.delete_head(head)
 
 
@@ -257,6 +275,7 @@ def _drop(state: State, head: StepsHead) -> bool:
         if step.kind == signals.CLOSE and state.runs(levels.MAILBOX):
             head.has_mailbox = True
         memory.remove(state, head, position, step)
+        descendants.keep_child(state, head, step)
         if head.keeps_keys:
             kept_keys.leave_key_note(state, head, step)
         if has_kept_nothing:

@@ -15,6 +15,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.due import DueIndex
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View, pairs_of
+from taskq.machine.steps.owners import Owners
 from taskq.machine.steps.records import (
     CHECK,
     CHILD,
@@ -87,6 +88,7 @@ class Workflows:
         self.erasures = self._indices[3]  # deleted tasks whose steps still exist
         self.polls = self._indices[4]  # polls for parents that wait for capacity (`room.py`)
         self.checks = self._indices[5]  # deadlock checks (`deadlocks.py`)
+        self.owners = Owners(view)
         # The keys of the workflow names that this process has seen.
         self.names: set[bytes] = set()
 
@@ -96,7 +98,9 @@ class Workflows:
         self.asks: list[tuple[bytes, str, Any]] = []
         self.wanted_child = b""  # the child that is being redriven by its parent
         self.rewound_task = b""  # the task that is being redriven from a step
+        self.marked_ends: list[bytes] = []  # ended children of deleted workflows
         self.has_new_chores = False
+        self.has_new_deletions = False
         self.work_left = WORK_MAX  # the remaining budget for background work
         self._heads: dict[bytes, StepsHead] = {}  # the heads to save, by task id
 
@@ -163,6 +167,7 @@ class Workflows:
             write(HEAD + head.id, head.encode())
         self._heads.clear()
         self.has_new_chores = False
+        self.has_new_deletions = False
         self.work_left = WORK_MAX
         lows = [index.low for index in self._indices]
         while len(lows) > _LEVEL_3_INDEX_COUNT and not lows[-1]:

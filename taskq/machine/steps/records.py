@@ -27,8 +27,9 @@ In this table, `<id>` is the workflow's task id, and "8" marks an integer of 8 b
     0 <bound> <since 8> <id>    a parent in that list
     1 <due 8> <bound>           the next poll of that list
     2 <due 8> <id>              the next deadlock check of a suspended workflow
+    3 ...                       the owners of descendants that have no step (`owners.py`)
 
-At startup, a node reads only `X` and the earliest keys that begin with C, D, V, W, 1 and 2.
+At startup, a node reads only `X` and the earliest keys that begin with C, D, V, W, 1, 2 and 3.
 
 Records omit the unused fields of later feature levels, so that old and new nodes write the same
 bytes during an upgrade.

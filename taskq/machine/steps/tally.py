@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
+from taskq.machine.steps.owners import DELETED, OWNED_BY, OWNER_OF, owned_key
 from taskq.machine.steps.records import (
     CHECK,
     CHORE,
@@ -50,6 +51,7 @@ from taskq.machine.store.task import (
 # Each balance is named by the message that is reported if it does not end at zero.
 _POLLS = "the parents that wait for room do not match their deadlines"
 _CHECKS = "the checks for deadlocks do not match their heads"
+_OWNERS = "the owners of descendants do not match their lists"
 _READ_MARKS = "the marks of read signals do not match their heads"
 _DROPPED_KEYS = "the keys of dropped signals do not match their heads"
 _PENDING_WORK = "the pending work on steps does not match its tasks"
@@ -100,6 +102,11 @@ class StepTally:
             if not key.startswith(self._list_key):
                 self._list_key = key
                 balances[_POLLS] += hash(key)
+        elif key.startswith(OWNED_BY):
+            balances[_OWNERS] -= hash(key)
+        elif key.startswith(OWNER_OF):
+            if record != DELETED:
+                balances[_OWNERS] += hash(owned_key(record, key[-ID_SIZE:]))
         elif key == keys.STEP_COUNTS:
             self._stored_counts = StepCounts(record)
         else:  # Each remaining record registers one workflow name.

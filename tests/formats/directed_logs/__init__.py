@@ -7,12 +7,21 @@ exist at its level. Their content may be newer, because refused commands are in 
 Write a log's level as a number. If it followed the switch, it would hide a change of the switch.
 """
 
-from tests.formats.directed_logs import flow, maps, output, schedules, signals, tasks, workflows
+from tests.formats.directed_logs import (
+    deletions,
+    flow,
+    maps,
+    output,
+    schedules,
+    signals,
+    tasks,
+    workflows,
+)
 from tests.formats.directed_logs.script import Directed
 
 LOGS = [
     log
-    for module in (tasks, flow, maps, schedules, workflows, signals, output)
+    for module in (tasks, flow, maps, schedules, workflows, signals, output, deletions)
     for log in vars(module).values()
     if isinstance(log, Directed)
 ]

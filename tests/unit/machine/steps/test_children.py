@@ -237,12 +237,14 @@ def test_force_ends_a_tree_without_a_worker(runs):
 
 
 @pytest.mark.parametrize("how", ["purge", "delete"])
-def test_purge_and_delete_end_a_workflow_and_cancel_its_children(runs, how):
+def test_purge_and_delete_end_a_workflow_and_its_children(runs, how):
     near, far = runs.child("near", "q", delay_ms=HOUR), runs.child("far")
     parent = runs.parent_of(near, far)
     runs.do(commands.PurgeQueue("q")) if how == "purge" else runs.act("delete", parent)
-    assert runs.state(parent) == ("cancelled" if how == "purge" else None)
-    assert (runs.state(near.task.id), runs.state(far.task.id)) == ("cancelled", "cancelled")
+    expected = "cancelled" if how == "purge" else None
+    assert runs.state(parent) == expected
+    assert runs.state(near.task.id) == expected
+    assert runs.state(far.task.id) == expected
     runs.settle()
 
 

@@ -38,7 +38,7 @@ def test_nothing_else_spares_them(runs, how):
         runs.suspend(run, 1)
         force = commands.CancelTask(run.task_id, force=True)
         runs.do(force if how == "force" else ActOnIds(how, [run.task_id]))
-    assert runs.status(child.task.id).state == CANCELLED
+    assert runs.state(child.task.id) == (None if how == "delete" else "cancelled")
 
 
 def test_shielded_children_need_room(runs):
