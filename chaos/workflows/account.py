@@ -15,7 +15,8 @@ from taskq.messages.steps import StepPage, Wait
 @dataclass(eq=False)
 class RunLog:
     """One run. `seen_before`: the signals that the task read before its restart. `endless_waits`:
-    those without a time-out that the run has begun. `report`: the command with which it ends."""
+    those without a time-out that the run has begun. `failed_children`: the children and gathers
+    whose errors it has received. `report`: the command with which it ends."""
 
     task_id: bytes
     token: int
@@ -27,6 +28,7 @@ class RunLog:
     seen: list[str] = field(default_factory=list)
     trace: list[Event] = field(default_factory=list)
     endless_waits: list[str] = field(default_factory=list)
+    failed_children: set[str] = field(default_factory=set)
     report: Any = None
 
     def __str__(self) -> str:

@@ -3,7 +3,8 @@
 import asyncio
 import inspect
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import taskq
@@ -117,12 +118,22 @@ class _Code(Player):
         self._handles[name] = await self._call(task, "submit", *job[1:], [])
 
     async def join(self, name: str, child: str) -> Any:
-        result = self._handles[child].result()
-        return await result if inspect.isawaitable(result) else result
+        with self._noting_failure(child):
+            result = self._handles[child].result()
+            return await result if inspect.isawaitable(result) else result
 
     async def gather(self, name: str, jobs: list[Job]) -> Any:
         specs = [self._task(task).spec(*rest, []) for task, *rest in jobs]
-        return await self._call(taskq, "gather", name, specs)
+        with self._noting_failure(name):
+            return await self._call(taskq, "gather", name, specs)
+
+    @contextmanager
+    def _noting_failure(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except taskq.TaskError:
+            self._run.failed_children.add(name)
+            raise
 
     async def first(self, name: str, children: list[str], timeout_secs: float | None) -> str:
         handles = [self._handles[child] for child in children]

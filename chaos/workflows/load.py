@@ -22,6 +22,7 @@ from chaos.workflows.programs import (
 from chaos.workflows.worker import AccountedWorker, Ask, told
 from taskq.commands import CancelTask, GetStats, ListTasks, QueryStatus, RedriveDead, SubmitTask
 from taskq.errors import ErrorCode
+from taskq.messages.child_marks import HANDLED, mark_in
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.steps import ReadSteps, RedriveFrom, Signal, Signalled, Step, StepPage, Wait
 from taskq.results import TaskPage, TaskState, TaskView
@@ -221,6 +222,7 @@ class Load:
                     continue
                 for line in (
                     *self._wrong_children(steps, views, labels),
+                    *self._wrong_marks(run, view, steps, views),
                     *self._wrong_signals(run, steps),
                     *self._wrong_end(run, view, steps),
                 ):
@@ -257,6 +259,30 @@ class Load:
                     continue
                 if not child or (step.outcome, step.value) != (OUTCOMES[child.state], child.result):
                     found.append(f"child: {step} has not the end of {child}")
+        return found
+
+    def _wrong_marks(
+        self, run: RunLog, view: TaskView, steps: list[Step], views: dict[bytes, Any]
+    ) -> list[str]:
+        """A dead child is marked as handled only if the code has received its error. It must be
+        marked if the workflow has then completed."""
+        runs = (other for other in self._account.runs.values() if other.task_id == run.task_id)
+        ever_received = {name for other in runs for name in other.failed_children}
+        found = []
+        for step in steps:
+            child = views.get(step.child_id or b"")
+            if child is None or child.state != TaskState.DEAD:
+                continue
+            owner = step.name.partition("/")[0]  # the child's own name, or that of its gather
+            if mark_in(child.reason) is HANDLED:
+                self._account.note("handled children")
+                if owner not in ever_received:
+                    found.append(f"mark: nobody has received the error of {step.name}")
+            elif view.state == TaskState.COMPLETED and owner in run.failed_children:
+                # A redrive clears the mark, and a child that has timed out with it needs none.
+                is_redriven = any(_is_below(label, {run.label}) for label in self._redriven)
+                if not (is_redriven or child.reason.startswith(TIMED_OUT_PREFIX)):
+                    found.append(f"mark: a bulk redrive would repeat {step.name}")
         return found
 
     def _wrong_signals(self, run: RunLog, steps: list[Step]) -> list[str]:

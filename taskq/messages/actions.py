@@ -78,6 +78,7 @@ class SkipReason(StrEnum):
     NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
     LEFT_TO_PARENT = "left_to_parent"  # it is a child, so its parent must be redriven instead
     UNDONE = "undone"  # the task or its parent has run its undos, or is a workflow that timed out
+    HANDLED = "handled"  # it is a child whose error its workflow has caught
 
 
 ActionName = Annotated[Word, "`cancel`, `redrive`, `delete`, `run_now` or `purge`"]
@@ -94,8 +95,8 @@ class SkippedTask(NamedTuple):
     task_id: TaskId
     reason: Annotated[
         Word,
-        "not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent or "
-        "undone; later versions may add reasons",
+        "not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent, "
+        "undone or handled; later versions may add reasons",
     ]
     message: Annotated[Words, "the reason as human-readable text"]
 

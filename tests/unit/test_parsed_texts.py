@@ -12,7 +12,7 @@ from taskq.explain import explain, is_field_count_error
 from taskq.functions.encryption import DecryptionError, Encrypted, decryption_clause, opened
 from taskq.functions.failure import describe
 from taskq.membership import texts as members
-from taskq.messages import sealed, undos
+from taskq.messages import child_marks, sealed, undos
 from taskq.text import error_text, step_text, wait_notes
 from taskq.text import refusal_text as refusals
 from taskq.workflows.runs.errors import StepFailed
@@ -136,6 +136,18 @@ CASES = [
         "Error (not undone: a)",
         undos.split_undo_note,
         ("Error", "not undone: a"),
+    ),
+    (
+        f"Error{child_marks.ROLLED_BACK.suffix}",
+        "Error (its workflow has run its undos)",
+        child_marks.mark_in,
+        child_marks.ROLLED_BACK,
+    ),
+    (
+        f"Error{child_marks.HANDLED.suffix}",
+        "Error (its workflow has handled the failure)",
+        child_marks.mark_in,
+        child_marks.HANDLED,
     ),
     (
         f"Error {step_text.child_origin('mail')}",

@@ -61,6 +61,11 @@ def _silent_death(stack: ExitStack) -> None:
     _around(stack, children, "_with_result", counted)
 
 
+@build("a handled child that gets no mark", "a bulk redrive would repeat")
+def _no_mark(stack: ExitStack) -> None:
+    _around(stack, runs, "note_handled", lambda *_: None)
+
+
 @build("a repeated signal that counts again after a restart", "signal:")
 def _keys_forgotten(stack: ExitStack) -> None:
     stack.enter_context(patch.object(signals, "remember", lambda *_, **__: None))

@@ -42,6 +42,7 @@ from taskq.errors import ErrorCode, NotFound, TaskqError
 from taskq.limits import WALL_MS_MAX
 from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.catalogue import GetFunction
+from taskq.messages.child_marks import MARKS
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.roles import may_send
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
@@ -61,6 +62,7 @@ _REASONS: dict[str, str] = {
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
     SkipReason.LEFT_TO_PARENT: "runs again with its parent",
     SkipReason.UNDONE: "the workflow has run undos or timed out; open the task to run it again",
+    SkipReason.HANDLED: "the workflow has handled the failure; open the task to run it anyway",
 }
 
 # The JSON parameters of a request.
@@ -77,8 +79,8 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
     - `as_of`: the time at which the user saw the tasks.
     - `task_ids` and `state`: select these tasks, if they have been in that state since `as_of`.
     - `filter` and `after`: alternatively, select the next page of tasks that matched at `as_of`.
-    - `by_id`: true if the user chose a single task. A redrive normally skips a task whose workflow
-      has already rolled back its work (`SkipReason.UNDONE`). With `by_id`, the task is redriven.
+    - `by_id`: true if the user chose a single task. A redrive normally skips a child whose workflow
+      has dealt with its failure (`child_marks.py`). With `by_id`, the child is redriven.
     """
     fields = {"action": params.get("action")}
     as_of = params.get("as_of")
@@ -94,9 +96,9 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
     else:
         raise Problem(400, ErrorCode.INVALID_REQUEST, "expected: task_ids and state, or filter")
     acted: Acted = await asker.act(command)
-    skip_reasons = [skipped.reason for skipped in acted.skipped]
-    was_skipped_as_undone = skip_reasons == [SkipReason.UNDONE]
-    if was_skipped_as_undone and params.get("by_id") is True and len(command.task_ids) == 1:
+    skip_reasons = {skipped.reason for skipped in acted.skipped}
+    is_marked = any(mark.skip_reason in skip_reasons for mark in MARKS)
+    if is_marked and params.get("by_id") is True and len(command.task_ids) == 1:
         # Repeat the command without `if_state`. The node then treats the task as explicitly chosen,
         # and no longer skips it.
         acted = await asker.act(command._replace(if_state=None))

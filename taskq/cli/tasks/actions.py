@@ -19,7 +19,7 @@ from taskq.cli.tasks.verbs import Outcome, Rewind, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
-from taskq.messages.actions import SkipReason
+from taskq.messages.child_marks import MARKS
 from taskq.results import TaskState
 
 _EPILOG = (
@@ -204,7 +204,7 @@ def redrive_command(
     they have keep_args. Select them by id or with --state.
 
     A workflow repeats only the steps that failed, unless you pass --from or --from-start. A
-    filter skips the children of workflows that have run their undos.
+    filter skips a child whose workflow has handled its failure, or has run its undos.
 
     A task gets the timeout of its published function, if that is longer than its own.
     """
@@ -292,9 +292,9 @@ def _print_outcome(outcome: Outcome, as_json: bool) -> None:
     # Each error above describes one skipped task, but a task can be skipped without an error.
     # Print the totals if the errors may have left some skipped tasks unmentioned.
     are_too_many_to_list = skipped.total() > _ERROR_COUNT_SHOWN
-    # A redrive skips a child task whose workflow has run its undos. If there are more such children
-    # than errors, some of the children were not listed.
-    has_unlisted_children = skipped[SkipReason.UNDONE] > len(outcome.errors)
+    # A redrive skips a child task whose workflow has dealt with its failure. If there are more such
+    # children than errors, some of the children were not listed.
+    has_unlisted_children = sum(skipped[mark.skip_reason] for mark in MARKS) > len(outcome.errors)
     needs_totals = not outcome.errors or are_too_many_to_list or has_unlisted_children
     if skipped and needs_totals:
         reasons = [

@@ -30,7 +30,7 @@ from taskq.cli.terminal.quantity import age_text, count_text, counted, date_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
-from taskq.messages.actions import SkipReason
+from taskq.messages.child_marks import MARKS
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
 from taskq.text.error_text import any_message, cause_of, decisive_error
 
@@ -246,7 +246,7 @@ def redrive_dead(
     repeats only the steps that failed, unless you pass --from or --from-start. With these options,
     you can also pass the id of a cancelled workflow that has keep_args.
 
-    --queue and --all skip the children of workflows that have run their undos.
+    --queue and --all skip a child whose workflow has handled its failure, or has run its undos.
     """
     id_count = len(ids_or_prefixes)
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
@@ -299,12 +299,12 @@ def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
     action = outcome.verb.done  # A word such as "deleted".
     done_count = outcome.selected - len(outcome.errors)
     document = {action: done_count, "errors": outcome.errors, **outcome.workflow_fields()}
-    undone_count = outcome.skipped[SkipReason.UNDONE]
-    if undone_count:
-        document["skipped"] = {SkipReason.UNDONE.value: undone_count}
+    marked = {mark: count for mark in MARKS if (count := outcome.skipped[mark.skip_reason])}
+    if marked:
+        document["skipped"] = {mark.skip_reason.value: count for mark, count in marked.items()}
     print_answer(document, f"{counted(done_count, 'task')} {action}.", as_json)
-    if undone_count:
-        note(f"Left alone: {counted(undone_count, 'child task')} whose workflow has run its undos.")
+    for mark, count in marked.items():
+        note(f"Left alone: {counted(count, 'child task')} whose workflow {mark.deed}.")
     outcome.print_workflow_notes()
     for task_id, error in outcome.errors.items():
         note(f"{task_id}: {error}")

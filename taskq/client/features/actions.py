@@ -41,8 +41,9 @@ class ActionResult:
     - `done`: the number of tasks to which the action was applied.
     - `stopping`: how many of those tasks are still running and have been asked to stop.
     - `skipped`: the number of selected tasks that were left unchanged, by reason. The reasons are
-      not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent and undone.
-      `SkipReason` in `taskq/messages/actions.py` explains each. Later versions may add reasons.
+      not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent, undone and
+      handled. `SkipReason` in `taskq/messages/actions.py` explains each. Later versions may add
+      reasons.
     - `errors`: a message for each skipped task. With a filter, only the first 1,000 are included.
     - `seen`: the number of tasks that were examined.
     - `exact`: false if a reply was lost, for example because the leader failed. The tasks of that
@@ -211,8 +212,8 @@ class Actions:
         result = client.actions.cancel(queue="emails", tag="campaign:spring")
         print(result.done, "tasks were cancelled or asked to stop")
 
-    `redrive` skips a task whose parent workflow has run its undos. To redrive such a task anyway,
-    pass `task_ids` without `state`.
+    `redrive` skips a child whose workflow has handled its failure, or has run its undos. To redrive
+    such a child anyway, pass `task_ids` without `state`.
     """
 
     def __init__(self, client: BlockingClient) -> None:
@@ -261,6 +262,9 @@ async def redrive(
     - `timeout`: the time limit for each batch of 1,000 tasks.
 
     Returns a list with one item per task, which is None on success and otherwise the error.
+
+    From feature level 7 on, a child is refused if its workflow has handled its failure, or has run
+    its undos. To redrive such a child anyway, pass its id to `actions.redrive`.
     """
     return await _for_each_dead(self, RedriveDead, task_ids, timeout)
 

@@ -26,17 +26,16 @@ from taskq.machine.store.task import (
     Task,
     shown,
 )
+from taskq.messages.child_marks import ROLLED_BACK
 from taskq.messages.steps import STEP_NAME_SIZE_MAX, dead_end_name
 from taskq.messages.undos import (
     FINISHED_STATES,
     OWING_STATES,
-    PARENT_ROLLED_BACK,
     RUNNING_STATES,
     UndoEntry,
     UndoState,
     decode_entry,
     entry_name,
-    has_rollback_mark,
     not_undone_text,
     serial_of,
 )
@@ -112,7 +111,7 @@ def name_pending_undos(state: State, task: Task) -> None:
     # Leave at least half of the space for the original reason.
     text = not_undone_text(pending)[: REASON_SIZE_MAX // 2]
     if pending and text not in task.reason:
-        _append_to_reason(task, f" {text}")
+        append_to_reason(task, f" {text}")
 
 
 def mark_dead_child(state: State, head: StepsHead, step: StoredStep) -> None:
@@ -123,16 +122,17 @@ def mark_dead_child(state: State, head: StepsHead, step: StoredStep) -> None:
     if child is None or child.parent != head.id or child.state != DEAD:
         return
     if not has_parent_rolled_back(child):
-        _append_to_reason(child, PARENT_ROLLED_BACK)
+        append_to_reason(child, ROLLED_BACK.suffix)
         state.tasks.save(child)
 
 
 def has_parent_rolled_back(task: Task) -> bool:
     """Returns whether `mark_dead_child` has marked this task."""
-    return bool(task.parent) and has_rollback_mark(task.reason)
+    return bool(task.parent) and task.reason.endswith(ROLLED_BACK.suffix)
 
 
-def _append_to_reason(task: Task, text: str) -> None:
+def append_to_reason(task: Task, text: str) -> None:
+    """Appends a text, and cuts the old reason if necessary. The caller must save the task."""
     task.reason = task.reason[: REASON_SIZE_MAX - len(text)] + text
 
 

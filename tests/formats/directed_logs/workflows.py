@@ -3,8 +3,9 @@
 from taskq import commands
 from taskq.limits import MIB
 from taskq.messages import steps
+from taskq.messages.child_marks import HANDLED, ROLLED_BACK
 from taskq.messages.steps import StepResult
-from taskq.messages.undos import PARENT_ROLLED_BACK, UNDO_HEADER, UndoEntry, UndoState, entry_name
+from taskq.messages.undos import UNDO_HEADER, UndoEntry, UndoState, entry_name
 from taskq.text.error_text import ENDED_BY_RESTORE, PARENT_TIMED_OUT
 from tests.formats.directed_logs.script import QUEUE, reaches
 from tests.formats.random_commands.scene import ENCRYPTED_VALUE
@@ -173,7 +174,7 @@ def undo_needs_the_slot_that_its_workflow_keeps(log):
 def error_of_a_child_ends_like_the_mark_of_a_rollback(log):
     log.store(log.start(), children=[log.new_child("pack")])
     child = log.claim("children")
-    log.kill(child, error="no" + PARENT_ROLLED_BACK)
+    log.kill(child, error="no" + ROLLED_BACK.suffix)
     log.apply(commands.RedriveDead([child.task_id]))
 
 
@@ -240,6 +241,48 @@ def redriven_workflow_accepts_a_dead_child_with_any_payload(log):
     run = redrive_after_the_death_of_a_child(log)
     child = log.new_child("pack", payload=b"other", headers={steps.ANY_PAYLOAD_HEADER: "1"})
     log.store(run, children=[child])
+
+
+@reaches("RESUMED_CHILDREN", level=6)
+def redriven_workflow_changes_the_payload_of_a_dead_child_workflow(log):
+    run = log.start()
+    log.store(run, children=[log.new_child("pack")])
+    child = log.claim("children")
+    log.store(child, StepResult("first"))
+    log.kill(child)
+    log.advance()
+    log.store(run, drops=["pack"])
+    log.kill(run)
+    log.apply(commands.RedriveDead([run.task_id]))
+    log.store(log.claim(), children=[log.new_child("pack", payload=b"other")])
+
+
+@reaches("HANDLED_CHILDREN", level=6)
+def workflow_reports_that_it_has_handled_the_failure_of_a_child(log):
+    run = log.start()
+    log.store(run, children=[log.new_child("pack")])
+    log.kill(log.claim("children"))
+    log.advance()
+    log.store(run, drops=["pack" + steps.HANDLED_SUFFIX])
+
+
+def redrive_a_child_whose_error_ends_like_a_mark(log, mark):
+    run = log.start()
+    log.store(run, children=[log.new_child("pack")])
+    child = log.claim("children")
+    log.kill(child, error="no" + mark.suffix)
+    log.apply(commands.CancelTask(run.task_id, force=True))
+    log.apply(commands.RedriveDead([child.task_id]))
+
+
+@reaches("HANDLED_CHILDREN", level=6)
+def child_with_the_mark_of_a_handled_failure_is_redriven(log):
+    redrive_a_child_whose_error_ends_like_a_mark(log, HANDLED)
+
+
+@reaches("HANDLED_CHILDREN", level=6)
+def child_with_the_mark_of_a_rollback_is_redriven(log):
+    redrive_a_child_whose_error_ends_like_a_mark(log, ROLLED_BACK)
 
 
 @reaches("DEAD_AFTER_TOTAL_TIMEOUT", level=6)

@@ -416,10 +416,10 @@ def test_a_redrive_goes_on_with_the_dead_child(app, work, is_same):
     state.update(is_broken=False, number=1 if is_same else 2)
     app.client.redrive([handle.id])
     work()
-    assert handle.result(timeout=0) == [state["number"]]
-    dead = list(app.client.tasks(state=taskq.TaskState.DEAD))
-    expected = ([1], True, 0) if is_same else ([1, 2], False, 2)
-    assert (charges, ids[0] == ids[1], len(dead)) == expected
+    assert handle.result(timeout=0) == [1]
+    assert charges == [1]
+    assert ids[0] == ids[1]
+    assert list(app.client.dead()) == []
 
 
 @pytest.mark.parametrize("method", ["submit", "submit_many", "submit_atomic"])

@@ -1,6 +1,7 @@
 """A redrive from a step, under both names of the command."""
 
 import json
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -99,17 +100,76 @@ def shipment(broker: Broker) -> str:
         return str(next(app.client.dead()).id)
 
 
-@pytest.mark.parametrize("command", ["redrive --all", "redrive --name ship --from-start"])
-def test_the_question_warns_of_the_child_of_a_refunded_order(
-    command: str, shipment: str, broker: Broker, taskq: Any, person: Any
+@pytest.mark.parametrize(
+    "command",
+    [
+        "dead redrive --all",
+        "dead redrive --queue default --from-start",
+        "redrive --all --yes",
+        "redrive --name ship --from-start --yes",
+    ],
+)
+def test_a_bulk_redrive_skips_the_child_of_a_refunded_order(
+    command: str, shipment: str, broker: Broker, taskq: Any
+) -> None:
+    outcome = taskq(*command.split(), "--json")
+    assert outcome.exit_code == 0
+    assert json.loads(outcome.stdout)["skipped"] == {"handled": 1}
+    assert broker.client().status(shipment).state.name == "DEAD"
+
+
+@pytest.mark.parametrize("command", ["dead redrive", "redrive"])
+def test_the_child_of_a_refunded_order_is_redriven_by_its_id(
+    command: str, shipment: str, broker: Broker, taskq: Any
+) -> None:
+    assert taskq(*command.split(), shipment).exit_code == 0
+    assert broker.client().status(shipment).state.name == "READY"
+
+
+def test_the_dead_children_of_a_skipped_child_are_no_errors(broker: Broker, taskq: Any) -> None:
+    with App(broker.url) as app:
+        label = app.task(name="label", max_retries=0)(lambda: 1 / 0)
+        ship = app.workflow(name="ship")(lambda: label.submit().result())
+
+        @app.workflow
+        def order() -> None:
+            with suppress(TaskFailed):
+                ship.submit().result()
+
+        order.submit()
+        broker.run(app)
+    outcome = taskq("dead", "redrive", "--all")
+    assert outcome.exit_code == 0
+    assert outcome.stdout == "0 tasks redriven.\n"
+    assert "1 child task whose workflow has handled" in outcome.stderr
+
+
+@pytest.fixture
+def mail(broker: Broker) -> str:
+    """The id of a dead child, which its completed workflow has not awaited."""
+    with App(broker.url) as app:
+        send = app.task(name="mail", max_retries=0)(lambda: 1 / 0)
+
+        @app.workflow
+        def order() -> None:
+            send.submit()
+
+        order.submit()
+        broker.run(app)
+        return str(next(app.client.dead()).id)
+
+
+@pytest.mark.parametrize("command", ["redrive --all", "redrive --name mail --from-start"])
+def test_the_question_warns_of_an_unmarked_child_whose_workflow_has_ended(
+    command: str, mail: str, broker: Broker, taskq: Any, person: Any
 ) -> None:
     dead(broker.client())
     person.answer = False
     assert "1 child task whose workflow has ended" in taskq(*command.split()).stderr
-    assert broker.client().status(shipment).state.name == "DEAD"
+    assert broker.client().status(mail).state.name == "DEAD"
 
 
-@pytest.mark.usefixtures("shipment")
+@pytest.mark.usefixtures("mail")
 def test_a_redrive_that_never_asks_still_runs_that_child(taskq: Any) -> None:
     outcome = taskq("dead", "redrive", "--all")
     assert (outcome.exit_code, outcome.stdout) == (0, "1 task redriven.\n")

@@ -1,5 +1,6 @@
 """Declared undos in the web UI and in REST, with the real state machine in memory."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -66,6 +67,23 @@ def test_rest_has_the_events_of_the_log(shop):
 def test_the_child_of_an_undone_order_is_retried_only_by_itself(shop):
     shop.play(shop.place("ship"))
     (child,) = shop.app.client.search(name="do", state="dead")
+    assert retried_in_bulk_and_alone(shop, child) == (0, 1)
+
+
+def test_a_child_whose_failure_was_handled_is_retried_only_by_itself(shop):
+    @shop.app.workflow
+    def post():
+        with suppress(taskq.TaskFailed):
+            shop.do.submit("publish").result()
+
+    shop.broken = {"publish"}
+    shop.play(post.submit())
+    (child,) = shop.app.client.dead()
+    assert retried_in_bulk_and_alone(shop, child) == (0, 1)
+
+
+def retried_in_bulk_and_alone(shop, child):
+    """Returns how many tasks each of the two retries has redriven."""
 
     async def retry(client):
         task = (await view(client, "task", id=str(child.id)))["task"]
@@ -75,7 +93,7 @@ def test_the_child_of_an_undone_order_is_retried_only_by_itself(shop):
         alone = await ACTIONS["tasks"](asker_of(client), asked | {"by_id": True})
         return in_bulk["done"], alone["done"]
 
-    assert asking(shop, retry) == (0, 1)
+    return asking(shop, retry)
 
 
 def test_events_continue_after_a_workflow_has_died_with_undos(shop):

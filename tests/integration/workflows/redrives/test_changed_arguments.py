@@ -258,26 +258,35 @@ def test_a_cancelled_workflow_with_a_mismatch_compensates(scene, among_workers, 
     assert scene.run() == "CANCELLED: a b refund"
 
 
-@pytest.mark.parametrize(
-    ("check_arguments", "outcome", "key_count"),
-    [
-        (True, "COMPLETED: hold+old hold+new charge+new", 2),
-        (False, "COMPLETED: hold+old charge+old", 1),
-    ],
-)
-def test_a_redrive_resumes_a_changed_child_workflow_only_if_it_is_unchecked(
-    scene, check_arguments, outcome, key_count
-):
-    @scene.app.workflow(max_retries=0)
+@pytest.mark.parametrize("change", ["arguments", "queue"])
+def test_a_redrive_resumes_a_changed_child_workflow_with_its_old_arguments(scene, change):
+    @scene.app.workflow(name="payment", max_retries=0)
     def payment(version):
         scene.step("hold", detail=version)
         scene.step("charge", detail=version)
 
     def order():
-        child = payment.options(check_arguments=check_arguments)
-        child.submit("new" if scene.is_deployed else "old").result()
+        if not scene.is_deployed:
+            payment.submit("old").result()
+        elif change == "queue":
+            payment.options(queue="payments").submit("old").result()
+        else:
+            payment.submit("new").result()
 
     scene.start(order, broken={"charge"})
     scene.is_deployed = True
-    assert scene.redrive() == outcome
-    assert len(scene.keys["charge"]) == key_count
+    assert scene.redrive() == "COMPLETED: hold+old charge+old"
+    assert len(scene.keys["charge"]) == 1
+
+
+def test_a_redrive_from_a_child_workflow_gives_it_the_new_arguments(scene):
+    @scene.app.workflow(max_retries=0)
+    def payment(version):
+        scene.step("charge", detail=version)
+
+    def order():
+        payment.options(step="pay").submit("new" if scene.is_deployed else "old").result()
+
+    scene.start(order, broken={"charge"})
+    scene.is_deployed = True
+    assert scene.redrive_from("pay") == "COMPLETED: charge+new"

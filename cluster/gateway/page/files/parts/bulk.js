@@ -79,7 +79,8 @@ const KEEP_ARGS_WARNING =
   " Cancelled and expired tasks run again only if they have the option keep_args.";
 export const CHILD_WARNING =
   " The child of a workflow runs again even if the workflow has ended, for example with a refund.";
-const CHILDREN_WARNING = `${CHILD_WARNING} It is skipped if the workflow has run declared undos.`;
+const CHILDREN_WARNING =
+  CHILD_WARNING + " It is skipped if its reason says that the workflow has dealt with the failure.";
 
 const LOST_RESPONSE_NOTE =
   "An answer of the cluster was lost. " +
