@@ -45,7 +45,8 @@ PIECE_COUNT = 200
 # After a restart of all nodes, cluster time continues from the last log entry. To limit the time
 # that is lost, the leader writes a *time mark* entry when the log has been idle for this long.
 MARK_MS = 10_000
-# Replaces `MARK_MS` while cluster time matters only for the deletion of old tasks.
+# Replaces `MARK_MS` while cluster time matters only for the deletion of old tasks. A log always
+# keeps its last two entries, so these marks also let an idle cluster erase deleted data from it.
 AGE_MARK_MS = 3_600_000
 # The command of a time mark. `Advance(n)` processes up to n expired deadlines, but here it serves
 # only to put a new timestamp into the log.
@@ -215,7 +216,7 @@ def _mark_ms(machine: Machine) -> int:
     if next_schedule_ms != NEVER:
         return MARK_MS
     next_deletion_ms, _ = machine.next_retention()
-    return AGE_MARK_MS if next_deletion_ms < NEVER else NEVER
+    return AGE_MARK_MS if next_deletion_ms < NEVER or machine.state.deletion_count else NEVER
 
 
 def queue_warning(machine: Machine) -> str:

@@ -2,6 +2,7 @@
 
 - *Compaction* frees the disk space of deleted records (rule L7 in `cluster/DESIGN.md`). It also
   empties the state's wasteful volumes, and deletes the unused ones.
+- *Erasure* removes the data that users have deleted from all files (`erasure.py`).
 - The *scrub* reads all data to detect silent corruption (rule L3).
 - The *gap search* finds ranges of deleted keys, so that scans can skip them.
 
@@ -9,7 +10,8 @@ The work runs slowly, in its own thread. LevelDB releases the interpreter lock w
 """
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+import time
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from itertools import chain
 from typing import Any
@@ -18,6 +20,7 @@ import structlog
 
 from cluster.replication.core import Core
 from cluster.replication.disk_space import LOOK_SECS, DiskSpace
+from cluster.replication.erasure import Eraser
 from cluster.replication.log.checkpoint import SHORT_TAIL_SIZE, TAIL_SIZE
 from cluster.storage.errors import DataDamaged, StorageError, Unreadable
 from cluster.storage.log.log_store import LogStore
@@ -56,14 +59,20 @@ DELETE_PAUSE_SECS = 0.01
 
 
 class Upkeep:
-    """Runs compaction, the scrub and the gap search on an open data folder.
+    """Runs compaction, erasure, the scrub and the gap search on an open data folder.
 
-    - `compact_secs`: the longest interval between compactions. None disables them.
+    - `compact_secs`: the longest interval between compactions. None disables them, and erasure.
     - `executor`: runs one step at a time. `run` shuts it down.
+    - `wall`: returns the system time in seconds.
     """
 
     def __init__(
-        self, core: Core, space: DiskSpace, compact_secs: float | None, executor: Executor
+        self,
+        core: Core,
+        space: DiskSpace,
+        compact_secs: float | None,
+        executor: Executor,
+        wall: Callable[[], float] = time.time,
     ) -> None:
         self._core = core
         self._space = space
@@ -71,6 +80,14 @@ class Upkeep:
         self._executor = executor
         # The stores whose last compaction failed, usually for lack of space.
         self._stuck: set[LogStore | StateStore] = set()
+        self._eraser = Eraser(
+            core,
+            space,
+            executor,
+            wall=wall,
+            run_step=self._run_step,
+            delete_entries=self._delete_entries,
+        )
 
     async def run(self) -> None:
         """Runs the maintenance until it is cancelled.
@@ -103,7 +120,7 @@ class Upkeep:
             return []
         duties = [self._scrub_daily(), self._search(), self._delete_volumes()]
         if self._compact_secs is not None:
-            duties.append(self._compact_regularly(self._compact_secs))
+            duties += [self._compact_regularly(self._compact_secs), self._eraser.run()]
         return duties
 
     async def _compact_regularly(self, interval_secs: float) -> None:
@@ -178,15 +195,10 @@ class Upkeep:
         space = self._space
         work_secs = 0.0
         try:
-            is_done: bool | None = False
+            is_done = False
             while not is_done:
-                began = loop.time()
-                # Each step yields None. After the last step, `next` returns its default, True.
-                is_done = await loop.run_in_executor(self._executor, next, steps, True)
-                secs = loop.time() - began
+                is_done, secs = await self._run_step(steps)
                 work_secs += secs
-                if space.refusal is None:
-                    await asyncio.sleep(min(secs * PAUSE_FACTOR, LOOK_SECS))
             self._stuck.discard(store)
         except (StorageError, OSError) as error:
             must_reopen = isinstance(error, StorageError) and store.failed
@@ -206,6 +218,17 @@ class Upkeep:
                     # The compaction may have filled the disk, so do not repeat it immediately.
                     space.compact_after = loop.time() + _COMPACTION_RETRY_SECS
         return work_secs
+
+    async def _run_step(self, steps: Iterator[None]) -> tuple[bool, float]:
+        """Runs one step and pauses. Returns whether none was left, and the seconds of work."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        # Each step yields None. After the last step, `next` returns its default, True.
+        is_done = await loop.run_in_executor(self._executor, next, steps, True)
+        secs = loop.time() - began
+        if self._space.refusal is None:
+            await asyncio.sleep(min(secs * PAUSE_FACTOR, LOOK_SECS))
+        return bool(is_done), secs
 
     async def _search(self) -> None:
         """Runs the gap search whenever a slow scan has requested it."""

@@ -89,6 +89,12 @@ class Checkpoints:
         self._appended = log.appended_size
         return start
 
+    def may_drop(self, log: CheckpointLog, written_index: int, index: int) -> bool:
+        """Returns whether the entry at `index` is dropped, or is kept only as part of the tail."""
+        needed = self._needed_index()
+        last_unneeded = written_index if needed is None else min(written_index, needed)
+        return index < (self.start(log, last_unneeded, tail_size=0) or log.first_index)
+
     def start(
         self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE
     ) -> int | None:

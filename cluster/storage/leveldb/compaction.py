@@ -106,6 +106,20 @@ class Compactor:
         self._write_count_at_last_pass = write_count
         self._flush_if_loose(free)
 
+    def erasure_steps(self, free: Callable[[], int]) -> Iterator[None]:
+        """Removes every deleted or overwritten value from the tables. Raises as `steps` does.
+
+        First call `flush`, and then write a batch. LevelDB rewrites a table of its deepest level
+        only to merge a newer key into it. Such a table can have outdated values of its own only if
+        it came straight from the write buffer, and then the new batch's head lies within its keys.
+        """
+        start = _FIRST
+        while start < _LAST:
+            end = _end_of_step(self._db, start, _LAST)
+            self._compact(start, end, min(self.disk_size(), MERGE_SIZE), free)
+            yield
+            start = end
+
     def flush(self, free: Callable[[], int]) -> None:
         """Moves all batches so far from the write-ahead files into tables. Raises as `steps`."""
         self._compact(_FIRST, _FIRST, size=0, free=free)  # an empty range only flushes

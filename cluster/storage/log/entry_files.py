@@ -97,6 +97,7 @@ class EntryFiles:
         # The file that gets the next command. A log that is opened again starts a new file, because
         # the previous one may end with a torn write.
         self._current_number: int | None = None
+        self.wants_new_file = False  # whether the next command starts a file; any thread may set it
         for key, record in database.iterate(_FILE_PREFIX, _FILE_STOP):
             _, number = _FILE_KEY.unpack(key)
             _format, last_index, size = _FILE.unpack(record)
@@ -113,7 +114,8 @@ class EntryFiles:
         A new file is named after the batch. Raises OSError and StorageFailed.
         """
         number = self._current_number
-        if number is None or self._files[number].size >= FULL_FILE_SIZE:
+        if number is None or self.wants_new_file or self._files[number].size >= FULL_FILE_SIZE:
+            self.wants_new_file = False
             number = batch_number
             self._disk.create(number)
             self._current_number = number
@@ -138,6 +140,13 @@ class EntryFiles:
         if missing:
             path = self._disk.path(min(missing))
             raise StorageFailed(f"{path} was deleted while it was in use")
+
+    def truncate_from(self, index: int) -> None:
+        """Notes that the entries from `index` on are being deleted, so that they keep no file."""
+        self._files = {
+            number: file._replace(last_index=min(file.last_index, index - 1))
+            for number, file in self._files.items()
+        }
 
     def drop_unused(self, plan: Plan) -> list[int]:
         """Finds the oldest files that no entry needs, and makes the plan delete their records.

@@ -249,6 +249,7 @@ class LogStore:
             # Readers in other threads must not read entries that are about to be deleted.
             first_deleted = batch.truncate_from or 1  # a rebase replaces all entries
             self.last_index = min(self.last_index, first_deleted - 1)
+            self._files.truncate_from(first_deleted)
         if plan.large_entries and not self.failed:  # if it has failed, `_db.write` raises below
             self._write_large_entries(plan, number)
         unused_files = self._files.drop_unused(plan)
@@ -274,6 +275,10 @@ class LogStore:
             if isinstance(error, OSError):
                 raise StorageFailed(f"writing to {self._db.directory} failed: {error}") from error
             raise
+
+    def end_entry_file(self) -> None:
+        """Makes the next large command start a new file. Any thread may call this."""
+        self._files.wants_new_file = True
 
     def read(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
         """Returns up to `count` entries, starting at the index `first`.

@@ -35,6 +35,11 @@ from cluster.storage.leveldb.batches import (
 from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
+from cluster.storage.state.erasure_record import (
+    ERASURE_KEY,
+    ErasureProgress,
+    read_erasure_progress,
+)
 from cluster.storage.state.gaps.keeper import GapKeeper
 from cluster.storage.state.gaps.reader import StateReader
 from cluster.storage.state.state_changes import StateChanges
@@ -350,6 +355,17 @@ class StateStore:
                 batch = StateChanges(changes)
                 with self.volumes.writing(batch.payloads, FAMILIES) as placement:
                     self._write_batch(batch, placement, self.index, self.terms, self.digest)
+
+    def read_erasure_progress(self) -> ErasureProgress:
+        """Returns how far this node has erased deleted data."""
+        return read_erasure_progress(self._db)
+
+    def write_erasure_progress(self, progress: ErasureProgress) -> None:
+        """Stores the progress in a batch that keeps the index. Raises as `write` does."""
+        self.raise_if_damaged()
+        with self._writing, self.volumes.writing({}, FAMILIES) as placement:
+            placement.records[ERASURE_KEY] = progress.encode()
+            self._write_batch(StateChanges({}), placement, self.index, self.terms, self.digest)
 
     def close_volumes(self, numbers: Sequence[int]) -> None:
         """Makes sure that these volumes get no more values. Raises OSError."""

@@ -62,7 +62,7 @@ class Members:
                 ),
                 DiskSpace(directory.free_bytes, 0),
                 Settings(),
-                compact_secs=None,
+                compact_secs=self._policy.get("compact_secs"),
                 group=GroupSettings(
                     node_id, self.addresses, "127.0.0.1", self._ports[node_id], trust_loopback()
                 ),

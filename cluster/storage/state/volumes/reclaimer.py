@@ -94,13 +94,42 @@ class Reclaimer:
         earlier = volumes if is_urgent else self._at_last_pass
         self._at_last_pass = volumes
         waiting = choose_volumes(volumes, earlier, self._volumes.limits)
+        yield from self._replace(volumes, waiting, free, reserve_size=0)
+
+    def erasure_steps(self, free: Callable[[], int], reserve_size: int) -> Iterator[None]:
+        """Empties every volume that has a deleted value, and leaves `reserve_size` bytes free.
+
+        Raises as `steps` does, and also raises StorageFailed if such a volume remains in use.
+        """
+        volumes = self._volumes.in_use
+        numbers = [number for number, volume in volumes.items() if volume.waste]
+        numbers.sort(key=lambda number: volumes[number].live_size)
+        yield from self._replace(volumes, numbers, free, reserve_size)
+        if not self._volumes.in_use.keys().isdisjoint(numbers):
+            raise StorageFailed(
+                f"the volumes in {self._db.directory} cannot be rewritten during a backup or a"
+                " snapshot, or without free space above the reserve"
+            )
+
+    def _replace(
+        self,
+        volumes: Mapping[int, Volume],
+        waiting: list[int],
+        free: Callable[[], int],
+        reserve_size: int,
+    ) -> Iterator[None]:
+        """Empties and deletes the volumes `waiting` in their order, for as long as that works."""
+
+        def spare() -> int:
+            return free() - reserve_size
+
         yield from self.deletion_steps(free)
         # An export keeps the old volumes on disk, so moving their values would only take space.
         while waiting and not self._writer.has_open_export():
-            count = _fitting_count([volumes[number].live_size for number in waiting], free())
+            count = _fitting_count([volumes[number].live_size for number in waiting], spare())
             if not count:
                 return
-            yield from self._empty(waiting[:count], free)
+            yield from self._empty(waiting[:count], spare)
             yield from self.deletion_steps(free)
             waiting = waiting[count:]
 
