@@ -78,6 +78,8 @@ _LINE_LENGTH_MAX = 1_000
 _RELATED_MAX = 10
 # The maximum length of a one-line message, in characters.
 _HEADLINE_LENGTH_MAX = 250
+# The same for the message of a permanent failure in the log. taskq's own messages are shorter.
+_MESSAGE_LENGTH_MAX = 2_000
 
 
 def describe(error: BaseException) -> str:
@@ -203,14 +205,19 @@ def cut_middle(text: str) -> str:
     return (data[:half] + _OMISSION_MARK + data[-half:]).decode("utf-8", "ignore")
 
 
-def first_line(error: str) -> str:
+def first_line(error: str, length_max: int = _HEADLINE_LENGTH_MAX) -> str:
     """Returns a one-line summary of a stored error text."""
     text = error.strip()
     if text.startswith("Traceback"):
         # Workers of version 0.1 stored ordinary tracebacks, which end with the message.
         return text.rpartition("\n")[2]
     # `stack_summary` handles the stack traces of Node.js and the JVM, and otherwise returns "".
-    return stack_summary(text) or _one_line(text)
+    return stack_summary(text) or _one_line(text, length_max)
+
+
+def whole_first_line(error: str) -> str:
+    """Does the same as `first_line`, but keeps enough of a long message for any advice in it."""
+    return first_line(error, _MESSAGE_LENGTH_MAX)
 
 
 def whole_summary(error: str) -> str:
@@ -219,10 +226,10 @@ def whole_summary(error: str) -> str:
     return summary.replace(_one_line(error), _first_paragraph(error), 1)
 
 
-def _one_line(text: str) -> str:
+def _one_line(text: str, length_max: int = _HEADLINE_LENGTH_MAX) -> str:
     """Returns the first paragraph of an error text as a single line of limited length."""
     line = _first_paragraph(text)
-    return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."
+    return line if len(line) <= length_max else line[: length_max - 3] + "..."
 
 
 def _first_paragraph(text: str) -> str:

@@ -14,13 +14,13 @@ async def advice(asker: Asker, details: TaskDetails) -> dict[str, object] | None
     status = task_details(details)
     if not (status.has_steps and may_need_advice(status)):
         return None
-    # The attempt and the time of its end identify one death of the task.
-    cache_key = "redrives", status.id, status.attempt, status.ended_at
+    # The token and the time of the end identify one death or release of the task.
+    cache_key = "redrives", status.id, status.token, status.ended_at
     found = await asker.cached(cache_key, partial(read_advice, asker.ask, status))
     if found is None:
         return None
     choices = [choice._asdict() | {"task_id": str(choice.task_id)} for choice in found.choices]
-    return {"warning": found.warning, "choices": choices}
+    return {"warning": found.warning, "choices": choices, "stop": found.stop}
 
 
 async def consequences(asker: Asker, params: Params) -> dict[str, object]:

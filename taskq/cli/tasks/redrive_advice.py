@@ -44,9 +44,12 @@ def read_all(client: Client, workflows: Sequence[TaskStatus]) -> dict[UUID, Advi
 def print_all(advice_by_id: Mapping[UUID, Advice]) -> None:
     """Prints advice to standard error."""
     for task_id, advice in islice(advice_by_id.items(), _SHOWN_COUNT):
+        # Without choices, the plain redrive is what the stop has asked for.
+        if advice.stop and advice.choices:
+            note(f"Task {task_id} is likely to stop again. {advice.stop}")
         if advice.warning:
             note(f"Task {task_id}: {advice.warning}")
-        elif len(advice.choices) == 1 and not advice.follows_timeout:
+        elif len(advice.choices) == 1 and not (advice.follows_timeout or advice.stop):
             # There is nothing to choose, and another message has the command.
             (choice,) = advice.choices
             note(f"Task {task_id}: a redrive from {choice.step!r} {choice.consequences}")

@@ -257,6 +257,17 @@ def redriven_workflow_changes_the_payload_of_a_dead_child_workflow(log):
     log.store(log.claim(), children=[log.new_child("pack", payload=b"other")])
 
 
+@reaches("RESUMED_CHILDREN", level=6)
+def child_at_a_dead_end_is_redriven_from_a_step_before_its_dead_parent(log):
+    run = log.start()
+    log.store(run, children=[log.new_child("pack")])
+    child = log.claim("children")
+    log.store(child, FAILED_STEP, StepResult(steps.dead_end_name(child.token), "note", b"charge"))
+    log.kill(child)
+    log.kill(run)
+    log.apply(steps.RedriveFrom(child.task_id, FAILED_STEP.name))
+
+
 @reaches("HANDLED_CHILDREN", level=6)
 def workflow_reports_that_it_has_handled_the_failure_of_a_child(log):
     run = log.start()

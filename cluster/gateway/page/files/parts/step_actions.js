@@ -74,6 +74,7 @@ function signalFields(published, awaitedNames) {
 
 // Lists the redrives from a step that a dead workflow may need, each with what it repeats.
 export function redriveChoices(page, task, { warning, choices }) {
+  if (!warning && choices.length === 0) return null;
   const items = choices.map((choice) => redriveChoice(page, task, choice));
   return h(
     "section",

@@ -73,13 +73,11 @@ function retryDeadButton(page, task) {
   const retry = async () => {
     await actOnTask("redrive", task);
     if (!step) return "The task is queued again.";
-    return (
-      "The task is queued again, but will raise its stored error. " +
-      `Then run it again from ${own(step)}.`
-    );
+    return `The task is queued again, but is likely to fail. Then run it again from ${own(step)}.`;
   };
   // If the page offers a redrive from a step, a plain retry is unlikely to help.
-  const isLikelyToHelp = !step && !page.data.redrives;
+  const { redrives } = page.data;
+  const isLikelyToHelp = !step && !redrives?.warning && !redrives?.choices.length;
   return labelledButton("Retry", isLikelyToHelp && "main", () => page.confirm(question, retry));
 }
 

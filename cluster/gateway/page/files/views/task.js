@@ -56,7 +56,8 @@ function draw(page) {
   const { task, workflow, redrives, function: published, now } = page.data;
   return [
     summary(task),
-    undoNotice(task),
+    redrives?.stop && warning("stop", own(redrives.stop)),
+    undoNotice(task, redrives?.stop),
     redrives && redriveChoices(page, task, redrives),
     task.cancel_note && !task.why && warning("spared", own(task.cancel_note)),
     task.unread_signals > 0 && unreadSignalsWarning(task.unread_signals),
@@ -97,8 +98,9 @@ function warning(key, text) {
 }
 
 // Says which undos are pending or were dropped, or why a plain retry cannot help.
-function undoNotice(task) {
-  const isDead = task.state === "dead";
+// If taskq has stopped the workflow, only the text `stop` says how to continue.
+function undoNotice(task, stop) {
+  const isDead = task.state === "dead" && !stop;
   if (isDead && task.redrive_from) {
     return warning(
       "undos",
@@ -114,7 +116,9 @@ function undoNotice(task) {
       `Pending undos: ${names}. The workflow has not ended: a retry continues it.`,
     );
   }
-  if (ENDED_STATES.includes(task.state)) return warning("undos", `Dropped undos: ${names}.`);
+  if (ENDED_STATES.includes(task.state) && !stop) {
+    return warning("undos", `Dropped undos: ${names}.`);
+  }
   return h("p", { key: "undos", class: "soft" }, `Pending undos: ${names}.`);
 }
 
