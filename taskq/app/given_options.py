@@ -92,6 +92,7 @@ class GivenOptions:
         self.is_delayed = any(map(values.get, DELAYS))
         self.queue: str = values["queue"]
         self.headers: Mapping[str, str] = values.get("headers") or {}
+        self.is_hidden = bool(values.get("hide_args")) or HIDE_ARGS_HEADER in self.headers
         self.unique = values.get("unique")
         self.lane = values.get("lane")
         self.tags = as_list(values.get("tags"))
@@ -293,14 +294,13 @@ class GivenOptions:
                 raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is set by the codec")
             spec = self.spec(name="", payload=b"", headers={})
             if self.has_keys:
-                check_keys(self.unique, self.lane, arguments)
+                check_keys(self.unique, self.lane, arguments, hidden=self.is_hidden)
                 # Use dummy values for a key or lane that depends on the arguments.
                 key = self.unique if isinstance(self.unique, str) else "key"
                 lane = self.lane if isinstance(self.lane, str) else "lane"
                 self._set_keys(spec, key, lane)
             if self.tags:
-                hidden = bool(self._values.get("hide_args"))
-                spec.tags = fixed_tags(self.tags, arguments, hidden=hidden)
+                spec.tags = fixed_tags(self.tags, arguments, hidden=self.is_hidden)
             spec.command()
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None

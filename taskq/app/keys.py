@@ -64,8 +64,11 @@ class LaneArgument:
     argument: str
 
 
-def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
-    """Validates the options `unique` and `lane`. Raises TypeError or ValueError."""
+def check_keys(unique: object, lane: object, arguments: Arguments, *, hidden: bool) -> None:
+    """Validates the options `unique` and `lane`. Raises TypeError or ValueError.
+
+    If the arguments are `hidden`, a lane that names one is invalid, because lanes are shown.
+    """
     _refuse_template("unique", unique, arguments)
     _refuse_template("lane", getattr(lane, "argument", lane), arguments)
     if isinstance(unique, list | tuple | set | frozenset):
@@ -78,6 +81,11 @@ def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
         )
     if isinstance(lane, LaneArgument):
         arguments.check_name("lane", lane.argument)
+        if hidden:
+            raise ValueError(
+                f"lane: {lane.argument!r} would show an argument that hide_args hides. To show it,"
+                f" use a function: lane=lambda {lane.argument}: {lane.argument}"
+            )
     elif not callable(lane):
         _lane_text(lane)
 

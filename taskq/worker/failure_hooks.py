@@ -13,6 +13,7 @@ from taskq.client.runtime.current_run import current_run
 from taskq.functions.failure import describe, first_line
 from taskq.functions.function import FunctionCall
 from taskq.functions.hooks.django import close_connections
+from taskq.functions.secrecy import has_secrets
 from taskq.results import ClaimedTask
 from taskq.typed.shape import is_secret
 from taskq.worker.executors.calls.batch_call import BatchCall
@@ -57,7 +58,7 @@ def _call_hooks(runnable: Runnable, task: ClaimedTask, error: Exception) -> None
     """Rebuilds the context in which the task ran, and calls the hooks in that context."""
     run = TaskRun(task, arrived=0.0, deadline_wall=None).context(extend=None)
     current_run.set(run)
-    is_secret.set(runnable.rules.encryption is not None)  # keeps values out of error texts
+    is_secret.set(has_secrets(runnable.rules, task.headers))  # keeps values out of error texts
     # Even for a batch function, `task` is a single task, so decode it as an ordinary call.
     call_class = FunctionCall if runnable.kind is BatchCall else runnable.kind
     rules = runnable.rules._replace(log_level=0)  # an ended run cannot store log lines

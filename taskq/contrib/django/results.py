@@ -20,7 +20,8 @@ from django.utils import timezone
 
 from taskq.client.views import TaskStatus
 from taskq.contrib.django.framework import Task, TaskError, TaskResult, TaskResultStatus
-from taskq.limits import KIB, MIB
+from taskq.functions.context import current_task
+from taskq.limits import HIDE_ARGS_HEADER, KIB, MIB
 from taskq.results import TaskState
 from taskq.text.error_text import decisive_error
 from taskq.typed.codec import JSON
@@ -127,7 +128,7 @@ def payload_of(result: TaskResult[Any]) -> bytes:
 
 
 def result_to_store(result: TaskResult[Any], value: object) -> dict[str, Any]:
-    """Returns the result to store for a task that returned `value`.
+    """Returns the result to store for the current task, which has returned `value`.
 
     Dictionary keys become strings, as in Django's database backend. Raises `ValueError` if the
     value cannot be represented in JSON.
@@ -136,7 +137,8 @@ def result_to_store(result: TaskResult[Any], value: object) -> dict[str, Any]:
     encoded_value = JSON.encode(value)
     stored = {"return_value": JSON.decode(encoded_value)}
     space_left = _BOTH_SIZE_MAX - len(encoded_value)
-    if len(payload) <= min(REPEATED_SIZE_MAX, space_left):
+    is_hidden = HIDE_ARGS_HEADER in current_task().headers  # Viewers can read the result.
+    if not is_hidden and len(payload) <= min(REPEATED_SIZE_MAX, space_left):
         stored.update(JSON.decode(payload))
     return stored
 

@@ -12,6 +12,7 @@ import sys
 from typing import Any
 
 from taskq.messages import sealed
+from taskq.typed.shape import is_secret
 
 _log = logging.getLogger("taskq.worker")
 _NO_SCOPE = contextlib.nullcontext()
@@ -36,6 +37,13 @@ def own_scope() -> contextlib.AbstractContextManager[object]:
     return scope
 
 
+def hide_variables() -> None:
+    """Removes local variables from all events of the scope that `own_scope` has opened."""
+    get_scope = getattr(sys.modules.get("sentry_sdk"), "get_isolation_scope", None)
+    if get_scope is not None and is_active():
+        get_scope().add_event_processor(_without_variables)
+
+
 def report(run: Any, error: BaseException) -> None:
     """Sends an exception to Sentry, tagged with details from `run`, the task's `TaskContext`."""
     try:
@@ -46,7 +54,7 @@ def report(run: Any, error: BaseException) -> None:
         open_scope = sdk.new_scope if is_version_2 else sdk.push_scope
         with open_scope() as scope:
             has_encryption_key = run._state.key is not None
-            if has_encryption_key or sealed.is_encrypted(run.headers):
+            if is_secret.get() or has_encryption_key or sealed.is_encrypted(run.headers):
                 scope.add_event_processor(_without_variables)
             if is_version_2:
                 scope.set_transaction_name(run.name)
@@ -59,7 +67,7 @@ def report(run: Any, error: BaseException) -> None:
 
 
 def _without_variables(event: dict[str, Any], _hint: object) -> dict[str, Any]:
-    """Removes local variables from an event, because they would reveal a task's decrypted data."""
+    """Removes local variables from an event, because they would reveal a task's secret data."""
     for part in ("exception", "threads"):
         for entry in event.get(part, {}).get("values", ()):
             for frame in (entry.get("stacktrace") or {}).get("frames", ()):

@@ -192,6 +192,8 @@ def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPa
             shown_steps.append(
                 step._replace(
                     value=value,
+                    # A checksum would let viewers test guesses of the child's arguments.
+                    digest=0 if HIDE_ARGS_HEADER in child.headers else step.digest,
                     child_state=child.state,
                     child_has_steps=bool(child.steps & BEGUN),
                     child_suspended=bool(child.steps & SUSPENDED),

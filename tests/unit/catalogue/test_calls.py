@@ -103,7 +103,7 @@ def test_generated_arguments_give_the_same_unique_key_lane_and_tags(data):
         name="f",
         unique=pick(True, None, "a", ["c", "b"], {"a", "extra"}),
         debounce=pick(None, timedelta(seconds=2)),
-        lane=pick("a", 7, UUID(int=1), None),
+        lane=pick(7, UUID(int=1), None, *([] if hidden else ["a"])),
         tags="team:x" if hidden else pick(None, ["a", "b", "team:x"], ["c", "extra"]),
         hide_args=hidden,
     )(function)

@@ -12,6 +12,8 @@ import msgpack
 
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.function import Ended, FunctionCall, PayloadError
+from taskq.functions.secrecy import keep_secrets
+from taskq.limits import HIDE_ARGS_HEADER
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of
 
@@ -78,6 +80,8 @@ class BatchCall(FunctionCall):
         keys = (state_of(member.run).key for member in calls)
         batch_key = next((key for key in keys if key), None)
         state_of(self.run).key = batch_key
+        if any(HIDE_ARGS_HEADER in member.headers for member in calls):
+            keep_secrets()
         for member in calls:
             state_of(member.run).key = state_of(member.run).key or state_of(self.run).key
             member.failures = self.failures

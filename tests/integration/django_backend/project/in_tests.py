@@ -215,6 +215,19 @@ class Schedules(SimpleTestCase):
                 periodic(given, **options)
 
 
+class HiddenArguments(SimpleTestCase):
+    def test_the_result_does_not_repeat_them(self):
+        with DjangoBroker() as broker:
+            handle = broker.client().submit(
+                "default",
+                b'{"args": [["secret"]]}',
+                name=report.module_path,
+                headers={"taskq-hide-args": "yes"},
+            )
+            broker.run()
+            assert handle.result(timeout=0) == b'{"return_value":null}'
+
+
 class Commits(TransactionTestCase):
     def setUp(self):
         self.enterContext(DjangoBroker())
