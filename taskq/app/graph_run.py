@@ -27,7 +27,7 @@ from taskq.functions.encryption import Key, seal_spec
 from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
-from taskq.limits import FRAME_SIZE_MAX, MIB
+from taskq.limits import FRAME_SIZE_MAX, HIDE_ARGS_HEADER, MIB
 from taskq.messages import sealed
 from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
@@ -155,6 +155,10 @@ class _Progress:
         # The error message for each part that could not be submitted, by step name.
         self._problems: dict[str, str] = {}
         self._headers = run.context.headers
+        # A hidden graph hides its parts, unless it is hidden only because some of them are.
+        self._hides_parts = HIDE_ARGS_HEADER in self._headers and not any(
+            HIDE_ARGS_HEADER in part.options.get("headers", {}) for part in plan.parts
+        )
         # The headers that hold the submitter's context variables. Every part inherits them.
         self._carried = {
             key: value
@@ -259,6 +263,8 @@ class _Progress:
         # was itself submitted by name, as over REST, has only such parts.
         if not any(MARK_HEADER in (headers or {}) for headers in (spec.headers, self._headers)):
             set_passed(spec, None)
+        if self._hides_parts:
+            spec.headers = {**(spec.headers or {}), HIDE_ARGS_HEADER: "yes"}
         if self._carried:
             spec.headers = {**self._carried, **(spec.headers or {})}
         if part.keys is not None:
