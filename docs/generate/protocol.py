@@ -22,6 +22,7 @@ from taskq.commands import PROTOCOL_VERSION, CancelRequested, Hello, SubmitTask
 from taskq.errors import MEANINGS, RETRYABLE, ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, meaning_of, record_in
 from taskq.limits import FRAME_SIZE_MAX, MIB
+from taskq.messages.roles import needed_role_text
 from taskq.protocol import unpack
 from taskq.protocol.codec import (
     FORMAT,
@@ -199,7 +200,7 @@ def _record(shape: type) -> str:
 
 
 def _role(message: Message) -> str:
-    return "none" if message.role is Role.ANYONE else message.role.value
+    return "none" if message.role is Role.ANYONE else needed_role_text(message)
 
 
 def _prose(shape: type) -> str:

@@ -2,6 +2,7 @@
 
 from docs.generate.markdown import finish_page
 from docs.generate.protocol_contents import link_to
+from taskq.messages.roles import needed_role_text
 from taskq.registry import MESSAGE_OF, ROUTES
 
 BEGINNING = """\
@@ -14,7 +15,8 @@ the role `admin`. The last column links to the protocol message behind each rout
 | request | what it does | role | message |
 |---|---|---|---|
 | `GET /v1/events` | Follow a queue's activity, as server-sent events | producer | |
-| `POST /v1/queues/{queue}/functions/{name}` | [Call a function](guides/functions.md) | producer | |
+| `POST /v1/queues/{queue}/functions/{name}` | [Call a function](guides/functions.md) | \
+producer or worker | |
 | `GET /v1/functions/openapi.json` | Describe the published functions in OpenAPI | producer | |
 """
 
@@ -25,7 +27,7 @@ def render() -> str:
     for route in sorted(ROUTES, key=lambda route: (route.path, route.method)):
         row = MESSAGE_OF[route.command]
         link = link_to(route.command)
-        cells = (f"`{route.method} {route.path}`", route.summary, row.role.value, link)
+        cells = (f"`{route.method} {route.path}`", route.summary, needed_role_text(row), link)
         rows.append(f"| {' | '.join(cells)} |\n")
     text = BEGINNING + "".join(rows)
     return finish_page(text, "reference/rest-routes.md", source="the registry of messages")

@@ -231,8 +231,8 @@ def _prepare_worker_key(config: Config) -> None:
     if url_key:
         # The worker's URL must not contain the key, because other users can read a command line.
         os.environ[KEY_VARIABLE] = url_key
-    # A relay key is a second key that lets the worker submit tasks, but only to the local node. An
-    # admin key can submit to every node, so it is the better choice in a cluster.
+    # A relay key is a second key that lets the worker send any outbox row, but only to the local
+    # node. An admin key works on every node, so it is the better choice in a cluster.
     submits_with_own_key = config.raft.enabled and role == "admin"
     if not submits_with_own_key:
         issue_relay_key()

@@ -39,10 +39,6 @@ class WebCommand(NamedTuple):
             return address in self.ports()
         return any(address in argument for argument in self.arguments)
 
-    def has_own_key(self) -> bool:
-        """Returns whether the command sets an API key, as in `env TASKQ_API_KEY=... uvicorn`."""
-        return any(f"{KEY_VARIABLE}=" in argument for argument in self.arguments)
-
     def environment_for(self, url: str) -> dict[str, str]:
         """Returns the environment of a server that submits to the broker at `url`."""
         variables = {**self.environment, URL_VARIABLE: url, APP_URL_VARIABLE: url}

@@ -19,19 +19,13 @@ from taskq.cli.local.web_command import WebCommand
 from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
-from taskq.client import Client
-from taskq.client.network.credential import KEY_VARIABLE
-from taskq.commands import Ping
-from taskq.errors import TaskqError
 from taskq.worker import holdings
 
 # How long requests may take to finish at a stop or a reload. By default, running tasks have the
 # same time at a stop.
 STOP_SECS = 60.0
-PING_TIMEOUT_SECS = 5.0
 # A shell reports the death of its program by a signal as 128 plus the signal's number.
 _SHELL_SIGNAL_STATUSES = range(129, 193)
-_ROLES_THAT_CANNOT_SUBMIT = ("viewer", "worker")
 
 
 class WebLaunch(NamedTuple):
@@ -119,8 +113,6 @@ class WebServer:
         self._is_stopping = False
         # The monotonic time until which an exit may mean that the server could not start.
         self._starting_until = time.monotonic() + LIVED_SECS
-        if not command.has_own_key():
-            _warn_of_key(url, events)
         with stop_signals.held():
             try:
                 self._server = Supervised("web server", self._start)
@@ -208,18 +200,3 @@ class WebServer:
                 time.sleep(POLL_SECS)
         finally:
             self.process.close()
-
-
-def _warn_of_key(url: str, events: Events) -> None:
-    """Warns if the broker will refuse the web server's submits because of its API key."""
-    try:
-        with Client(url, name="taskq up", timeout=PING_TIMEOUT_SECS) as client:
-            role = client.call(Ping()).role
-    except TaskqError, ValueError:
-        return  # The worker has the same key, and reports why it cannot connect.
-    if role in _ROLES_THAT_CANNOT_SUBMIT:
-        events.log(
-            "web",
-            f"The web server cannot submit tasks, because its API key has the role {role}. Use an"
-            f' admin key, or give it a producer key: --web "env {KEY_VARIABLE}=@FILE COMMAND"',
-        )

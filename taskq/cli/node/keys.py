@@ -55,7 +55,7 @@ def _entry_options[Function: Callable[..., Any]](function: Function) -> Function
         type=click.Choice(ROLES),
         required=True,
         help="viewer: only read. producer: submit, cancel and read. worker: claim and finish"
-        " tasks. admin: everything.",
+        " tasks, submit and await others. admin: everything.",
     )
     queues = click.option(
         "--queues",

@@ -18,7 +18,7 @@ app = taskq.App(queue="shop")
 @app.task
 def inspect():
     try:
-        app.client.submit("shop", b"")
+        app.client.submit("billing", b"")
     except taskq.PermissionDenied:
         print("may not submit; sees", [name for name in os.environ if "RELAY" in name], flush=True)
 """

@@ -179,13 +179,12 @@ def test_the_server_gets_the_key_from_the_url_but_not_the_key_of_the_relay(site)
     environment = site.get("/environment")
     assert environment["TASKQ_URL"] == site.events("ready")[0]["url"]
     assert [name for name in environment if name.startswith(("TASKQ_UP", "TASKQ_WORKER"))] == []
-    assert "cannot submit" not in site.command.log
 
 
 @pytest.mark.slow
-def test_a_key_that_cannot_submit_causes_a_warning(site):
+def test_the_server_submits_with_the_key_of_the_worker(site):
     site.start("up", "shop:app", "--executor=thread", TASKQ_API_KEY="work", **keys(work="worker"))
-    site.wait_for_log("The web server cannot submit tasks, because its API key has the role worker")
+    site.wait_until_tasks_run()
 
 
 @pytest.mark.slow
@@ -194,7 +193,7 @@ def test_the_server_can_have_a_key_of_its_own(site):
     variables = keys(work="worker", submit="producer")
     site.start("up", "shop:app", "--executor=thread", web=web, TASKQ_API_KEY="work", **variables)
     site.wait_until_tasks_run()
-    assert "cannot submit" not in site.command.log
+    assert site.get("/environment")["TASKQ_API_KEY"] == "submit"
 
 
 @pytest.mark.root

@@ -84,7 +84,7 @@ def test_limited_keys_see_and_publish_only_their_queues(rest):
         paths = rest.get("/v1/functions/openapi.json", headers=bearer(key)).json()["paths"]
         assert {one["queue"] for one in listed} == queues
         assert {path.split("/")[3] for path in paths if "/functions/" in path} == queues
-    for key in ("other", "viewer", "worker"):
+    for key in ("other", "viewer"):
         assert (
             rest.post(CALL + "send", json={"kwargs": PARCEL}, headers=bearer(key)).status_code
             == 403

@@ -15,8 +15,10 @@ import taskq
 from chaos.ports import free_port
 from taskq import outbox
 from taskq.outbox import after_commit, database, relay
+from taskq.outbox.table import RowState
 from tests.integration.django_backend.test_project import PYTHON
 from tests.integration.outbox.conftest import connect, need, query, states
+from tests.integration.outbox.test_old_rows import make_older
 from tests.nodes import serving_node
 from tests.waiting import until
 
@@ -205,7 +207,7 @@ def test_a_node_refuses_single_rows_but_a_wrong_key_none(db, url, tmp_path):
     keys = [
         f"{{name: {role}, role: {role}, queues: 'shop*',"
         f" hash: 'sha256:{sha256(role.encode()).hexdigest()}'}}"
-        for role in ("worker", "producer")
+        for role in ("viewer", "worker")
     ]
     settings = {"auth.enabled": "true", "auth.api_keys": f"[{', '.join(keys)}]"}
     with serving_node(tmp_path, settings) as node, taskq.App(node.url, queue="shop") as app:
@@ -213,12 +215,21 @@ def test_a_node_refuses_single_rows_but_a_wrong_key_none(db, url, tmp_path):
         for options in [{}, {"notify": "http://127.0.0.1/hook"}, {}, {"queue": "other"}, {}]:
             outbox.add(db, app.by_name("ship").options(**options).spec())
         db.commit()
-        for key in ("unknown", "worker"):
+        for key in ("unknown", "viewer"):
             with pytest.raises(taskq.PermissionDenied):
                 outbox.Relay(url, node.url.replace("//", f"//{key}@")).drain()
         assert states(url) == [0] * 5
-        assert outbox.Relay(url, node.url.replace("//", "//producer@")).drain() == 3
+        assert outbox.Relay(url, node.url.replace("//", "//worker@")).drain() == 3
         assert states(url) == [2, 2]
+
+        # A worker's key cannot ask whether an old row is safe to send. Younger rows pass it.
+        outbox.add(db, app.by_name("ship").spec("old"))
+        db.commit()
+        make_older(url, days=2)
+        outbox.add(db, app.by_name("bill").spec("young"))
+        db.commit()
+        assert outbox.Relay(url, node.url.replace("//", "//worker@")).drain() == 1
+        assert states(url) == [2, 2, RowState.WAITING]
 
 
 TRACED_FORK = """

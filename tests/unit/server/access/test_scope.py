@@ -377,7 +377,7 @@ def test_what_concerns_the_whole_cluster_needs_a_key_without_a_limit(filled: Fil
     [
         ("mail producer", claim(1, OURS, wait_ms=0)),
         ("mail producer", commands.PauseQueue(OURS)),
-        ("mail worker", submit(5, OURS)),
+        ("mail worker", commands.ListTasks(OURS)),
         ("mail worker", commands.ListQueues()),
     ],
 )

@@ -204,7 +204,8 @@ def test_with_authentication_a_client_without_a_valid_key_is_refused_and_closed(
     ("key", "allowed", "denied"),
     [
         ("p", submit(1), claim()),
-        ("w", claim(wait_ms=0), submit(1)),
+        ("w", claim(wait_ms=0), commands.ListTasks()),
+        ("w", submit(1), commands.CancelTask(bytes(16))),
         ("p", commands.GetStats(), commands.CreateQueue("q")),
         ("w", commands.Ping(), commands.PurgeQueue("q")),
         ("p", commands.GetStats(), commands.DeleteQueue("q")),
