@@ -50,6 +50,7 @@ from cluster.storage.folder.identity import (
 from cluster.storage.folder.lock import FolderLock
 from cluster.storage.folder.mounts import mount_point_of
 from cluster.storage.folder.recovery import Recovery
+from cluster.storage.folder.rights import create_private_folder
 from cluster.storage.folder.skips import read_skips
 from cluster.storage.folder.swap import (
     finish_swap,
@@ -103,7 +104,7 @@ class DataDirectory:
         try:
             refuse_gone(path)
             if not is_there(path):
-                path.mkdir(parents=True)
+                create_private_folder(path)
                 sync_directory(path.parent)
             lock = FolderLock(path)
         except OSError as error:

@@ -32,6 +32,7 @@ from cluster.storage.folder.files import (
     sync_tree,
 )
 from cluster.storage.folder.identity import IDENTITY_NAME, write_identity
+from cluster.storage.folder.rights import writing_privately
 from cluster.storage.folder.skips import read_skips
 from cluster.storage.folder.swap import put_received
 from cluster.storage.folder.unfinished import marked, put_mark, remove_mark
@@ -99,7 +100,8 @@ def recover(path: Path, confirm_raise: ConfirmRaise = refuse_raise) -> Recovered
         due_tasks = _find_due_tasks(folder)
         due_tasks.require_consent(confirm_raise)
         try:
-            return _recover(before, due_tasks)
+            with writing_privately(path):
+                return _recover(before, due_tasks)
         except OSError as error:
             raise StorageFailed(f"recovering {path} failed: {error}") from error
 

@@ -24,6 +24,7 @@ from cluster.storage.errors import (
 )
 from cluster.storage.folder.audit_file import note_act
 from cluster.storage.folder.identity import IDENTITY_NAME, read_identity
+from cluster.storage.folder.rights import writing_privately
 from cluster.storage.folder.skips import read_skips
 from cluster.storage.folder.unfinished import marked, put_mark, refuse_unfinished
 from cluster.storage.offline.examination import Examination, StatePlan
@@ -96,7 +97,8 @@ def repair(path: Path, confirm: Callable[[Report], bool], *, for_recovery: bool 
                 refuse_unfinished(path)
             report = _prepare(folder, may_mend=for_recovery or not folder.identity.founding)
             if not report.healthy and confirm(report):
-                _commit(folder, report)
+                with writing_privately(path):
+                    _commit(folder, report)
             return report
     except OtherVersionNeeded as error:
         raise FolderRefused(f"{error}. Nothing was changed") from error

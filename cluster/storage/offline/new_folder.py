@@ -19,6 +19,7 @@ from cluster.storage.folder.gone_mark import MARK_NAME as GONE_MARK_NAME
 from cluster.storage.folder.gone_mark import has_gone_mark, remove_gone_marks
 from cluster.storage.folder.identity import IDENTITY_NAME, Identity, write_identity
 from cluster.storage.folder.lock import LOCK_NAME, FolderLock
+from cluster.storage.folder.rights import create_private_folder
 from cluster.storage.folder.swap import put_received
 from cluster.storage.folder.unfinished import (
     MARK_NAME,
@@ -56,7 +57,7 @@ class NewFolder:
         _require_empty(path)
         existed = path.exists()
         try:
-            path.mkdir(parents=True, exist_ok=True)
+            create_private_folder(path)
             self._lock = FolderLock(path)
             _require_empty(path)  # another process may have filled it before the lock was taken
             try:

@@ -24,6 +24,7 @@ from cluster.storage.folder.files import (
 )
 from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.lock import FolderLock
+from cluster.storage.folder.rights import new_files_restricted
 from cluster.storage.folder.swap import finish_swap, put_received, ready_name, swap_in
 from cluster.storage.leveldb.batches import FENCE, batch_key, check_batches
 from cluster.storage.leveldb.database import Database
@@ -155,7 +156,8 @@ def folder_repair(path: Path) -> Iterator[FolderRepair]:
             # Settle interrupted replacements, as a starting node would.
             finish_swap(path / "log")
             finish_swap(path / "state")
-            yield FolderRepair(path)
+            with new_files_restricted():  # drafts hold payloads, even in a dry run
+                yield FolderRepair(path)
         finally:
             with suppress(OSError):
                 discard_unfinished(path / _DRAFT_NAME)

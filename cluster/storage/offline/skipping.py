@@ -15,6 +15,7 @@ from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import FolderRefused
 from cluster.storage.folder.audit_file import note_act
 from cluster.storage.folder.identity import require_identity
+from cluster.storage.folder.rights import writing_privately
 from cluster.storage.folder.skips import read_skips, write_skips
 from cluster.storage.offline.repair import examine
 
@@ -45,7 +46,7 @@ def find_entry(path: Path, index: int) -> Skippable:
     identity = require_identity(path)
     if not examine(path).healthy:
         raise FolderRefused(f"{path} is damaged: repair it first, without --skip-entry")
-    with DataDirectory.open(path, identity.node_id) as directory:
+    with DataDirectory.open(path, identity.node_id) as directory, writing_privately(path):
         if identity.founding:  # the node is a member of a cluster
             # `listed` matters only if a log must be created, and this folder has an intact log.
             stores = directory.open_member_stores(listed=True)
@@ -73,5 +74,6 @@ def add_skip(path: Path, entry: Skippable) -> None:
     """Makes the node skip `entry` when it starts. Raises OSError, DataDamaged or NewerFormat."""
     skips = {**read_skips(path), entry.index: entry.checksum}
     facts = {"index": entry.index, "term": entry.term, "checksum": f"{entry.checksum:08x}"}
-    note_act(path, "skip an entry", **facts)
-    write_skips(path, skips)
+    with writing_privately(path):
+        note_act(path, "skip an entry", **facts)
+        write_skips(path, skips)

@@ -184,7 +184,7 @@ def claim(data: Path, count: int) -> None:
     if existing_count is not None and existing_count != count:
         raise Failure(f"{data} holds a cluster of {existing_count} nodes, not of {count}.")
     if existing_count is None:
-        data.mkdir(parents=True, exist_ok=True)
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
         temporary = data / f"{_MANIFEST_NAME}.new"
         temporary.write_text(json.dumps({"format": FORMAT, "nodes": count}) + "\n")
         temporary.replace(data / _MANIFEST_NAME)
@@ -209,4 +209,6 @@ def log_of(data: Path, name: str) -> Path:
     path = data / f"{name}.log"
     if path.exists() and path.stat().st_size > LOG_SIZE_MAX:
         path.replace(path.with_name(f"{name}.log.1"))
+    if not path.exists():
+        path.touch(mode=0o660)  # In an existing folder, others could read it by default.
     return path
