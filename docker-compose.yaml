@@ -30,6 +30,9 @@ x-node: &node
     start_period: 60s
 
 x-settings: &settings
+  # Ends protected mode: the worker and the published ports reach a node from outside its container.
+  # The nodes have no API keys, so the ports below are published only on the host's loopback address.
+  TASKQ_BROKER__HOST: 0.0.0.0
   TASKQ_RAFT__ENABLED: "true"
   TASKQ_RAFT__PEERS: node1=node1:6380,node2=node2:6380,node3=node3:6380
   # Who knows it is a node of the cluster: set your own in the environment or in `.env`.

@@ -5,7 +5,8 @@
 # The port for clients and workers, and its limits.
 broker:
   # Address to listen on. Use 0.0.0.0 for all IPv4 addresses, or :: for all IPv4 and IPv6
-  # addresses. Allowed: a host name or an address.
+  # addresses. Until this is set, a node without API keys or client certificates refuses
+  # clients outside loopback (protected mode). Allowed: a host name or an address.
   #host: 0.0.0.0
   # Port for clients and workers. Allowed: a port from 1 to 65535, or 0 for any free port.
   #port: 6379
@@ -157,16 +158,16 @@ api:
   #enable_rest: true
   # Serve the gRPC API from the gateway process. Allowed: true or false.
   #enable_grpc: true
-  # Address that the REST and gRPC ports listen on. Defaults to broker.host. Allowed: a host
-  # name or an address.
+  # Address that the REST and gRPC ports listen on. Defaults to broker.host. Setting it ends
+  # protected mode for these ports. Allowed: a host name or an address.
   #host:
   # Port of the REST API. Allowed: a port from 1 to 65535, or 0 for any free port.
   #rest_port: 8080
   # Port of the gRPC API. Allowed: a port from 1 to 65535, or 0 for any free port.
   #grpc_port: 9090
-  # Host names that the REST port accepts if auth.enabled is false. IP addresses, names
-  # without a dot and private domain names are always accepted. Allowed: a list of host
-  # names, such as tasks.example.com.
+  # Host names that the REST port accepts if auth.enabled is false, and the monitoring port
+  # if it listens on loopback. IP addresses, names without a dot and private domain names
+  # are always accepted. Allowed: a list of host names, such as tasks.example.com.
   #host_names: []
   # Origins that may call the REST API from a browser (CORS). Allowed: a list of origins,
   # such as https://example.com.

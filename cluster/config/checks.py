@@ -49,6 +49,16 @@ def is_open(host: str) -> bool:
         return True
 
 
+def is_protected(config: Config, host_key: str = "broker.host") -> bool:
+    """Returns whether a port for clients is in protected mode, and so serves only loopback peers.
+
+    `host_key` names the setting that the port takes its host from. An operator who has set it has
+    decided who may connect.
+    """
+    has_credentials = config.auth.enabled or config.api.client_ca_file is not None
+    return not has_credentials and config.source(host_key) == DEFAULT
+
+
 def _check_ports(config: Config) -> Iterator[Mistake]:
     """Reports ports that are used twice. Port 0 means any free port, so it never conflicts."""
     ports = {
@@ -197,7 +207,7 @@ def warnings_of(config: Config) -> list[str]:
     """Returns a warning for each setting that is valid but risky."""
     warnings: list[str] = []
     host = config.broker.host
-    if is_open(host) and not config.auth.enabled:
+    if is_open(host) and not config.auth.enabled and not is_protected(config):
         warnings.append(
             f"Anyone who can reach {join_address(host, config.broker.port)} can submit and claim"
             " tasks: set auth.enabled and auth.api_keys, or listen on 127.0.0.1 (broker.host)."

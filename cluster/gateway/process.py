@@ -29,7 +29,7 @@ from typing import NamedTuple
 import structlog
 
 from cluster.config import Config
-from cluster.config.checks import DEFAULT
+from cluster.config.checks import DEFAULT, is_protected
 from cluster.config.groups import ApiKey
 from cluster.gateway.upstream.channel import (
     Beat,
@@ -315,6 +315,7 @@ class Gateway:
             api=config.api,
             monitoring=config.monitoring,
             auth_enabled=config.auth.enabled,
+            is_protected=is_protected(config, place_of_rest(config).host_key),
             login_secrets=self._login_secrets,
             rest=tuple(sock.fileno() for sock in self._rest.sockets),
             grpc=tuple(sock.fileno() for sock in self._grpc.sockets),

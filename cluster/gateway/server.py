@@ -142,7 +142,10 @@ def _http_interface(context: Context) -> HttpInterface:
     # The Host header is restricted only if no API keys are required. None allows any host.
     host_names = None if settings.auth_enabled else settings.api.host_names
     origins = OriginCheck(host_names, settings.api.cors_origins)
-    return HttpInterface(context, Application(routes, origins, settings.api, keys))
+    application = Application(
+        routes, origins, settings.api, keys, is_protected=settings.is_protected
+    )
+    return HttpInterface(context, application)
 
 
 def _certificates_of(api: Api) -> PortCertificates | None:

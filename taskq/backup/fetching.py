@@ -22,7 +22,7 @@ from taskq.client.network.address import (
 )
 from taskq.client.network.channel import Channel
 from taskq.commands import BeginBackup, EndBackup, GetCluster, Ping, ReadBackup
-from taskq.errors import ConnectionFailed, PermissionDenied, ProtocolError, TaskqError
+from taskq.errors import ConnectionFailed, ErrorCode, PermissionDenied, ProtocolError, TaskqError
 from taskq.membership.quorum import OUTSIDE
 from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole
 
@@ -146,8 +146,11 @@ async def open_backup(
                 return BackupSource(channel, begun, stale=stale)
             except BaseException as error:
                 await channel.close()
-                if isinstance(error, PermissionDenied):
-                    raise  # The other nodes would refuse, too.
+                if (
+                    isinstance(error, PermissionDenied)
+                    and error.code == ErrorCode.PERMISSION_DENIED
+                ):
+                    raise  # The key lacks the role, so the other nodes would refuse, too.
                 if not isinstance(error, TaskqError):
                     raise
                 failure = error  # Try the next node.

@@ -386,7 +386,8 @@ def auth_on() -> dict[str, Any]:
 
 
 def test_warnings() -> None:
-    (warning,) = load().warnings()
+    assert load().warnings() == []
+    (warning,) = load(overrides={"broker.host": "0.0.0.0"}).warnings()
     assert warning.startswith("Anyone who can reach 0.0.0.0:6379")
     assert "auth.enabled" in warning
     assert load(overrides=LOCAL).warnings() == []

@@ -6,6 +6,7 @@ the TCP connections on behalf of the gRPC server (see `relay.py`).
 
 import asyncio
 
+from cluster.exposure import PROTECTED_TEXT
 from cluster.gateway.grpc.relay import Relay, RelayedConnection
 from cluster.gateway.grpc.statuses import CallContext
 from cluster.gateway.upstream.broker import Caller
@@ -25,12 +26,14 @@ class Callers:
     def connection_of(self, context: CallContext) -> RelayedConnection:
         """Returns the client connection that carries a call.
 
-        Raises PermissionDenied if the call bypassed the relay.
+        Raises PermissionDenied if the call bypassed the relay, or if protected mode refuses it.
         """
         connection = self._relay.connection_of(context.peer())
         if connection is None:
             text = "calls must be sent to the gRPC port (api.grpc_port)"
             raise PermissionDenied(ErrorCode.PERMISSION_DENIED, text)
+        if connection.is_refused:
+            raise PermissionDenied(ErrorCode.PERMISSION_DENIED, PROTECTED_TEXT)
         return connection
 
     async def admit(self, context: CallContext) -> tuple[Caller, Rights]:

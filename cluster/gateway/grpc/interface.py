@@ -74,7 +74,9 @@ class GrpcInterface:
         # Long polls and streams are limited separately, by `api.max_waiting_calls`. So allow one
         # extra connection for each that is open now (`waiting_count`).
         self._relay = Relay(
-            lambda: api.max_connections + context.broker.waiting_count, auth_enabled=auth_enabled
+            lambda: api.max_connections + context.broker.waiting_count,
+            auth_enabled=auth_enabled,
+            is_protected=context.settings.is_protected,
         )
         callers = Callers(self._relay, KeyCheck(context.broker, auth_enabled=auth_enabled))
         self._calls = Calls(context.broker, callers, api.request_timeout_secs)

@@ -14,6 +14,8 @@ import socket
 from collections.abc import Callable, Iterable
 from typing import cast
 
+from cluster.exposure import is_loopback
+
 BACKLOG = 1024
 # When one side closes, the other side has this long to read the remaining bytes.
 LINGER_SECS = 5.0
@@ -52,10 +54,12 @@ class _Side(asyncio.Protocol):
 class RelayedConnection(_Side):
     """The client's side of a relayed connection."""
 
-    def __init__(self, relay: Relay, *, is_trusted: bool) -> None:
+    def __init__(self, relay: Relay) -> None:
         self.address = ""  # the client's "host:port"
-        # True once a call has presented a valid API key, or if the node requires no keys.
-        self.is_trusted = is_trusted
+        # Whether protected mode refuses all calls of this client.
+        self.is_refused = False
+        # True once a call has presented a valid API key, or if the client needs none.
+        self.is_trusted = False
         # Callbacks that receive the size of each chunk of data from the client.
         self.meters: set[Callable[[int], None]] = set()
         # A call holds this while it reads its request, which bounds the connection's memory.
@@ -67,7 +71,10 @@ class RelayedConnection(_Side):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        host, port, *_ = transport.get_extra_info("peername") or ("unknown", 0)
+        peer = transport.get_extra_info("peername")
+        self.is_refused = self._relay.is_protected and not is_loopback(peer)
+        self.is_trusted = not (self._relay.auth_enabled or self.is_refused)
+        host, port, *_ = peer or ("unknown", 0)
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._name = self._relay.add(self)
         if self._name:
@@ -120,14 +127,18 @@ class Relay:
 
     A connection is untrusted until it presents a valid API key. When `count_max()` connections are
     open, a new connection replaces the oldest untrusted connection. Clients without an API key
-    therefore cannot lock out the others.
+    therefore cannot lock out the others. Nor can the clients that are refused because the port
+    `is_protected`.
     """
 
-    def __init__(self, count_max: Callable[[], int], *, auth_enabled: bool) -> None:
+    def __init__(
+        self, count_max: Callable[[], int], *, auth_enabled: bool, is_protected: bool = False
+    ) -> None:
         self._name = f"taskq-grpc-{secrets.token_hex(8)}"
         self.target = _SCHEME + self._name
         self._count_max = count_max
-        self._auth_enabled = auth_enabled
+        self.auth_enabled = auth_enabled
+        self.is_protected = is_protected
         self._connections: dict[str, RelayedConnection] = {}  # the oldest first
         self._servers: list[asyncio.Server] = []
 
@@ -136,9 +147,7 @@ class Relay:
         loop = asyncio.get_running_loop()
         for listener in listeners:
             server = await loop.create_server(
-                lambda: RelayedConnection(self, is_trusted=not self._auth_enabled),
-                sock=listener,
-                backlog=BACKLOG,
+                lambda: RelayedConnection(self), sock=listener, backlog=BACKLOG
             )
             self._servers.append(server)
 

@@ -6,8 +6,7 @@ headers reveal such a request:
 - `Origin` names another site. Only the sites in `api.cors_origins` are allowed.
 - `Sec-Fetch-Site` is `cross-site`. This covers requests without an origin, such as for images.
   Following a link from another site (`Sec-Fetch-Mode: navigate`) is allowed.
-- `Host` is an unknown public name. An attacker can point such a name at a private address (DNS
-  rebinding), so that the browser treats the attacker's page and the node as one site. The attack
+- `Host` is an unknown public name, as after DNS rebinding (see `cluster/exposure.py`). That attack
   fails if the node requires API keys, because the attacker's page has no key.
 
 A proxy may replace `Host`, which makes the node's own web UI look like another origin. The web UI
@@ -16,21 +15,17 @@ the web UI also sends its origin in the header `Taskq-Page`. Another site cannot
 because the CORS rules in this module never allow that header.
 """
 
-import ipaddress
 import re
-import socket
 from collections.abc import Iterable
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
 
+from cluster.exposure import FOREIGN_NAME_TEXT, HostNames
 from cluster.gateway.http.caller import PROXY_HEADERS
 from cluster.gateway.http.problem import Problem
 from taskq.errors import ErrorCode
 
-# Suffixes that no public host name has. They are reserved by RFC 2606, 6761, 6762 and 8375, or are
-# customary in private networks.
-PRIVATE_ENDINGS = ("localhost", "local", "internal", "home.arpa", "test", "lan", "svc", "invalid")
 PAGE_HEADER = "taskq-page"
 # The paths of the web UI's JavaScript modules. They are exempt from the origin check, because
 # browsers request modules with `Origin` but without `Taskq-Page`.
@@ -49,8 +44,7 @@ class OriginCheck:
     """
 
     def __init__(self, names: Iterable[str] | None, origins: Iterable[str]) -> None:
-        self._any_name = names is None
-        self._names = {socket.gethostname().lower(), *(name.lower() for name in names or ())}
+        self._names = None if names is None else HostNames(names)
         self.allowed = frozenset(origins)
 
     def check(
@@ -75,17 +69,8 @@ class OriginCheck:
             raise _denied("cross-site requests are not allowed")
 
     def _check_name(self, host: str) -> None:
-        if not self._any_name and not self._is_ours(host):
-            raise _denied(
-                "this host name is not allowed: add it to api.host_names, or use the IP address"
-            )
-
-    def _is_ours(self, host: str) -> bool:
-        """Returns whether `host` is a configured name, a private name or an IP address."""
-        name = _without_port(host)
-        if "." not in name or name in self._names or _is_address(name):
-            return True
-        return name.rstrip(".").endswith(tuple(f".{ending}" for ending in PRIVATE_ENDINGS))
+        if self._names is not None and host not in self._names:
+            raise _denied(FOREIGN_NAME_TEXT)
 
 
 def _denied(text: str) -> Problem:
@@ -100,20 +85,6 @@ def _is_from_web_ui(origin: str, headers: Headers) -> bool:
     if site is None:
         return headers.get(PAGE_HEADER) == origin
     return site == "same-origin"
-
-
-def _without_port(host: str) -> str:
-    if host.startswith("["):  # an IPv6 address, as in "[::1]:8080"
-        return host[1:].partition("]")[0]
-    return host.partition(":")[0]
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def preflight(headers: Headers) -> Response:

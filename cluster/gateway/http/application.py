@@ -15,6 +15,7 @@ from starlette.routing import BaseRoute, Router
 from starlette.types import Message, Receive, Scope, Send
 
 from cluster.config.groups import Api
+from cluster.exposure import PROTECTED_TEXT, is_loopback
 from cluster.gateway.http.admission import OriginCheck, cors_headers, preflight
 from cluster.gateway.http.body import SCOPE_NAME, Bodies, Body, ResponseSender
 from cluster.gateway.http.caller import HOST_NAME, Proxies
@@ -60,11 +61,21 @@ class Resource:
 
 
 class Application:
-    """Checks the size, proxy headers and origin of each request, and then routes it."""
+    """Checks the peer, size, proxy headers and origin of each request, and then routes it.
+
+    If the port `is_protected`, it serves only peers with a loopback address.
+    """
 
     def __init__(
-        self, routes: Sequence[BaseRoute], origins: OriginCheck, api: Api, keys: KeyCheck
+        self,
+        routes: Sequence[BaseRoute],
+        origins: OriginCheck,
+        api: Api,
+        keys: KeyCheck,
+        *,
+        is_protected: bool = False,
     ) -> None:
+        self._is_protected = is_protected
         self._router = Router(routes, redirect_slashes=False, default=_not_found)
         self._origins = origins
         self._proxies = Proxies(api.trusted_proxies)
@@ -120,6 +131,11 @@ class Application:
         await _refuse(refusal, body, send_response)
 
     async def _serve(self, scope: Scope, headers: Headers, body: Body, send: Send) -> None:
+        # This comes before the proxy headers, which replace the peer's address.
+        if self._is_protected and not is_loopback(scope.get("client")):
+            raise Problem(
+                403, ErrorCode.PERMISSION_DENIED, PROTECTED_TEXT, headers={"Connection": "close"}
+            )
         self._check_size(scope)
         self._proxies.apply(scope, headers)
         scope["path"] = _path_of(scope)

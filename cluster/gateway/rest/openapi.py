@@ -56,7 +56,10 @@ from taskq.results import BatchReply, Cause, ClaimedTask, Done
 ERRORS = {
     400: "A field is invalid or unknown; `detail` names it and what it must be.",
     401: "A valid API key is needed.",
-    403: "The key lacks the role or the queue, or another web site sent the request.",
+    403: (
+        "The key lacks the role or the queue, another web site sent the request, or the node is in"
+        " protected mode."
+    ),
     404: "There is no such task, queue, worker, schedule, limit or key.",
     406: "The client does not accept JSON.",
     408: "The request did not arrive in time.",

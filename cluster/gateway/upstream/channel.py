@@ -64,6 +64,7 @@ class GatewaySettings(BaseModel):
     api: Api
     monitoring: Monitoring
     auth_enabled: bool
+    is_protected: bool  # whether the ports serve only loopback addresses
     rest: tuple[int, ...]
     login_secrets: int
     grpc: tuple[int, ...]

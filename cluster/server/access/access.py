@@ -53,12 +53,19 @@ class Access:
     """Holds the valid API keys, and checks the key that a client sends in its Hello request.
 
     A grant is valid until the session ends or the keys are replaced. `local_keys` are known only to
-    this node, and stay valid when `keys` are replaced.
+    this node, and stay valid when `keys` are replaced. If the node `is_protected`, it refuses
+    clients outside loopback.
     """
 
     def __init__(
-        self, *, enabled: bool, keys: Sequence[ApiKey] = (), local_keys: Sequence[ApiKey] = ()
+        self,
+        *,
+        enabled: bool,
+        keys: Sequence[ApiKey] = (),
+        local_keys: Sequence[ApiKey] = (),
+        is_protected: bool = False,
     ) -> None:
+        self.is_protected = is_protected
         self._enabled = enabled
         self._local_keys = tuple(local_keys)
         self._keys = (*local_keys, *keys)
@@ -67,7 +74,7 @@ class Access:
         self._codes = {role: codes_of(role) for role in ROLES}
 
     @classmethod
-    def of(cls, auth: Auth, relay_key: str | None = None) -> Access:
+    def of(cls, auth: Auth, relay_key: str | None = None, *, is_protected: bool = False) -> Access:
         """Creates an `Access` from the configuration.
 
         `relay_key` is an extra producer key. `taskq up` gives it to the relay that submits tasks
@@ -76,7 +83,12 @@ class Access:
         local_keys = []
         if relay_key:
             local_keys.append(ApiKey(hash=_hash_of(relay_key), role="producer", name="up-relay"))
-        return cls(enabled=auth.enabled, keys=auth.api_keys, local_keys=local_keys)
+        return cls(
+            enabled=auth.enabled,
+            keys=auth.api_keys,
+            local_keys=local_keys,
+            is_protected=is_protected,
+        )
 
     def admit(self, key: str | None) -> Grant | Refusal:
         """Returns the grant for an API key, or an UNAUTHENTICATED refusal."""

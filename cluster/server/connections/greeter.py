@@ -8,6 +8,7 @@ import asyncio
 
 import structlog
 
+from cluster.exposure import PROTECTED_TEXT
 from cluster.server.access.access import Access
 from cluster.server.connections.clients import Clients
 from cluster.server.connections.session import ClientSession
@@ -53,6 +54,7 @@ class Greeter:
 
         # Rate limiting of log messages.
         self._without_key = _RefusalLog(loop, "it sent no valid API key")
+        self._from_outside = _RefusalLog(loop, "the node is in protected mode")
         self._with_tls = _RefusalLog(loop, "it uses TLS, and this port does not")
         self._foreign = _RefusalLog(loop, "it does not use the taskq protocol")
 
@@ -62,6 +64,11 @@ class Greeter:
         hello = tag.request.command
         if refusal := why_no_session(hello):
             session.turn_away(tag, refusal)
+            return
+        if self._access.is_protected and session.is_from_outside():
+            self._from_outside.note(session.peer, PROTECTED_TEXT)
+            # With PERMISSION_DENIED, an outbox relay would blame its rows, and stop sending them.
+            session.turn_away(tag, refuse(ErrorCode.UNAUTHENTICATED, PROTECTED_TEXT))
             return
         grant = session.preset_grant or self._access.admit(hello.key)
         if isinstance(grant, Refusal):

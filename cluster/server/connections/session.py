@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Mapping, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+from cluster.exposure import is_loopback
 from cluster.server.access import audit
 from cluster.server.access.access import Grant
 from cluster.server.access.scope import with_scope
@@ -119,6 +120,13 @@ class ClientSession(asyncio.Protocol):
     def rights(self) -> tuple[str, str]:
         """The role and queue pattern of the client's API key. Both are empty without a key."""
         return self.grant.rights
+
+    def is_from_outside(self) -> bool:
+        """Returns whether the client has reached the client port from outside loopback."""
+        if self.caller is not None:
+            return False  # the gateway judges the peers of its own ports
+        transport = self._transport
+        return transport is None or not is_loopback(transport.get_extra_info("peername"))
 
     # --- called by the transport ------------------------------------------------------------------
 

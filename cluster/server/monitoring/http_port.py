@@ -1,7 +1,8 @@
 """A minimal HTTP server for metrics and health probes.
 
 It supports only as much of HTTP/1.1 as scrapers and probes need. Each connection serves one GET or
-HEAD request, and standard headers are ignored. Connections are limited in number and duration.
+HEAD request, and standard headers other than `Host` are ignored. Connections are limited in number
+and duration.
 
 Pages are produced by coroutines on the node's event loop, so a long page can yield to other work.
 """
@@ -9,12 +10,13 @@ Pages are produced by coroutines on the node's event loop, so a long page can yi
 import asyncio
 import re
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
 
 import structlog
 
-from cluster.listening import ListeningPort, open_port
+from cluster.exposure import FOREIGN_NAME_TEXT, HostNames, is_loopback
+from cluster.listening import ListeningPort, open_port, places_of
 from cluster.server.connections.tls_port import PortRules, TlsPort
 from taskq.limits import KIB
 
@@ -38,10 +40,12 @@ PageMaker = Callable[[], Awaitable[Page]]
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 # Likewise, the header `Taskq-Require: caught-up` adds the parameter `require=caught-up`.
 _REQUIRE = re.compile(rb"\ntaskq-require: *([a-z-]+)", re.IGNORECASE)
+_HOST = re.compile(rb"\nhost:(.*)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {
     200: "OK",
     400: "Bad Request",
+    403: "Forbidden",
     404: "Not Found",
     405: "Method Not Allowed",
     431: "Request Header Fields Too Large",
@@ -61,10 +65,15 @@ class HttpPort:
 
     `pages` maps each path to the coroutine function that produces its page. A query string is
     ignored, unless `pages` has a key with exactly that path and query.
+
+    While it listens on loopback, the port refuses public host names other than `host_names`. A web
+    page could otherwise read it by DNS rebinding.
     """
 
-    def __init__(self, pages: dict[str, PageMaker]) -> None:
+    def __init__(self, pages: dict[str, PageMaker], host_names: Sequence[str] = ()) -> None:
         self.pages = pages
+        self._host_names = host_names
+        self._accepted_hosts: HostNames | None = None  # None accepts any
         self.connections: dict[_Connection, None] = {}  # the oldest first
         self._listener: ListeningPort | TlsPort | None = None
 
@@ -76,6 +85,8 @@ class HttpPort:
         To use TLS, pass a `context` function. It is called for each handshake. Raises `OSError` if
         the port cannot be opened.
         """
+        if all(is_loopback(address) for _, address in await places_of(host, port)):
+            self._accepted_hosts = HostNames([host, *self._host_names])
         if context is not None:
             answer_to_plain_http = _packed((400, TEXT, b"this port requires TLS: use https://\n"))
             rules = PortRules(
@@ -88,6 +99,12 @@ class HttpPort:
             return await self._listener.open(host, port)
         self._listener = await open_port(lambda: _Connection(self), host, port, BACKLOG)
         return self._listener.port
+
+    def accepts_host(self, head: bytes) -> bool:
+        """Returns whether the port accepts the host that the headers of a request name."""
+        accepted = self._accepted_hosts
+        hosts = (host.decode("latin-1").strip() for host in _HOST.findall(head))
+        return accepted is None or all(host in accepted for host in hosts)
 
     def has_room(self) -> bool:
         """Returns whether another connection can be accepted.
@@ -164,6 +181,8 @@ class _Connection(asyncio.Protocol):
         target, _, version = rest.partition(" ")
         if not version.startswith("HTTP/1."):
             page: Page = (400, TEXT, b"bad request\n")
+        elif not self._port.accepts_host(head):
+            page = (403, TEXT, f"{FOREIGN_NAME_TEXT}\n".encode())
         elif method not in ("GET", "HEAD"):
             page = (405, TEXT, b"only GET\n")
         else:

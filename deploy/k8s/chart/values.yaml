@@ -167,6 +167,7 @@ serviceAccount:
 
 # The Service for clients. gitops.md shows how to reach it from outside of Kubernetes.
 service:
+  # Another type requires keys.enabled, or in a trusted network config.broker.host: "::".
   type: ClusterIP
   annotations: {}
 

@@ -9,7 +9,7 @@ import pytest
 from docker.models.containers import Container
 
 from chaos.live.asking import ask
-from taskq import Client
+from taskq import Client, PermissionDenied
 from taskq.commands import Ping
 from tests.integration.containers.looking import (
     GRACE_SECS,
@@ -24,6 +24,7 @@ from tests.waiting import until
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(60, func_only=True)]
 
 Start = Callable[..., Container]
+OPEN = {"TASKQ_BROKER__HOST": "0.0.0.0"}  # ends protected mode
 # Leaves a grandchild without a parent, which ends a moment later.
 ORPHAN = """
 import os, time
@@ -42,7 +43,7 @@ time.sleep(60)
 
 
 async def test_a_node_serves_on_a_read_only_root_as_nobody_in_particular(container: Start) -> None:
-    node = container()
+    node = container(environment=OPEN)
     logged(node, "serving")
     await ask(address(node), 6379, Ping())
     assert node.exec_run(["id", "-u"]).output == b"10001\n"
@@ -52,16 +53,25 @@ async def test_a_node_serves_on_a_read_only_root_as_nobody_in_particular(contain
     assert "NoNewPrivs:\t1\n" in status
 
 
+def test_a_node_without_settings_serves_only_its_own_container(container: Start) -> None:
+    node = container()
+    logged(node, "serving")
+    client = Client(f"taskq://{address(node)}:6379")
+    with client, pytest.raises(PermissionDenied, match="protected mode"):
+        client.ping()
+    assert node.exec_run(["taskq", "stats"]).exit_code == 0
+
+
 def test_the_data_outlives_the_container(container: Start, engine: Any) -> None:
     volume = engine.volumes.create()
     mounted = {"volumes": {volume.name: {"bind": "/var/lib/taskq", "mode": "rw"}}}
     try:
-        first = container(**mounted)
+        first = container(environment=OPEN, **mounted)
         logged(first, "serving")
         with Client(f"taskq://{address(first)}:6379") as client:
             task_id = client.submit("q", b"kept").id
         first.remove(force=True)
-        second = container(**mounted)
+        second = container(environment=OPEN, **mounted)
         logged(second, "serving")
         with Client(f"taskq://{address(second)}:6379") as client:
             assert client.status(task_id).state.name == "READY"

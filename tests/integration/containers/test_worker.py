@@ -31,7 +31,7 @@ def slow(secs):
 @pytest.fixture
 def url(container: Callable[..., Container]) -> str:
     """Of a node."""
-    node = container()
+    node = container(environment={"TASKQ_BROKER__HOST": "0.0.0.0"})
     logged(node, "serving")
     return f"taskq://{address(node)}:6379"
 

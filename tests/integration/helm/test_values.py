@@ -66,6 +66,15 @@ def test_values_that_would_have_no_effect_are_refused(values: str, said: str) ->
         chart(yaml.safe_load(values))
 
 
+@pytest.mark.parametrize("service_type", ["NodePort", "LoadBalancer"])
+def test_a_service_for_outside_clients_needs_keys_or_a_chosen_host(service_type: str) -> None:
+    exposed = {"service": {"type": service_type}}
+    with pytest.raises(RenderFailed, match=r"keys\.enabled.*config\.broker\.host"):
+        chart(exposed)
+    for remedy in ({"keys": {"enabled": True}}, {"config": {"broker": {"host": "::"}}}):
+        assert chart(exposed | remedy).one("Service", "taskq")["spec"]["type"] == service_type
+
+
 def nulled_values(depth: int) -> dict[str, Any]:
     """Returns values that have null for everything at this depth, and turn on some features."""
 

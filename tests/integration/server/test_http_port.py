@@ -46,6 +46,29 @@ async def test_metrics_and_probes(port: tuple[HttpPort, int]) -> None:
         assert (await get(port[1], f"GET {path} HTTP/1.0\r\n\r\n".encode()))[0].endswith("200 OK")
 
 
+@pytest.mark.parametrize(
+    ("header", "status"),
+    [
+        ("Host: page.example.com:9091", "403"),
+        ("hOST:\tPAGE.example.com.", "403"),
+        ("Host: localhost\r\nHost: page.example.com", "403"),
+        ("Host: 127.0.0.1.example.com", "403"),
+        ("Host: Metrics.example.com:9091", "200"),
+        ("Host: localhost:9091", "200"),
+        ("Host: 127.0.0.1:9091", "200"),
+        ("Host: [::1]:9091", "200"),
+        ("Host: host.docker.internal", "200"),
+        ("X-Forwarded-Host: page.example.com", "200"),
+    ],
+)
+async def test_a_port_on_loopback_refuses_unknown_public_names(header: str, status: str) -> None:
+    monitoring = HttpPort({"/metrics": http_port.probe(str)}, ["metrics.example.com"])
+    number = await monitoring.start("127.0.0.1", 0)
+    status_line, _, _ = await get(number, f"GET /metrics HTTP/1.1\r\n{header}\r\n\r\n".encode())
+    await monitoring.stop()
+    assert status_line.split()[1] == status
+
+
 async def test_a_query_may_have_a_page_of_its_own(port: tuple[HttpPort, int]) -> None:
     port[0].pages["/livez?strict"] = http_port.probe(lambda: "no")
     assert (await get(port[1], b"GET /livez?strict HTTP/1.0\r\n\r\n"))[2] == b"no\n"

@@ -26,6 +26,9 @@
 {{- if and .Values.backup.to (not .Values.backup.enabled) }}
 {{- fail "backup.to requires backup.enabled=true." }}
 {{- end }}
+{{- if not (or (eq .Values.service.type "ClusterIP") .Values.keys.enabled (dig "broker" "host" "" .Values.config)) }}
+{{- fail (printf "service.type=%s would let anyone who reaches the Service read and change all tasks. Set keys.enabled=true. Or, in a trusted network, set config.broker.host to \"::\"." .Values.service.type) }}
+{{- end }}
 
 {{- $clients := .Values.keys.clients | default dict }}
 {{- range $key, $client := $clients }}
