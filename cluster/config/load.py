@@ -78,9 +78,9 @@ def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, obj
             else:
                 mistakes.append(_unknown_setting(name, entry))
     config, invalid = _validate(entries)
-    warnings = _variable_warnings(env)
-    config.remember({name: entry.source for name, entry in entries.items()}, warnings)
+    config.remember({name: entry.source for name, entry in entries.items()})
     mistakes += invalid
+    mistakes += _misspelt_variables(env)
     mistakes += _check_literal_folder(config, entries)
     # Contradictions are reported only between settings that are valid on their own.
     invalid_paths = _setting_paths(mistakes)
@@ -289,15 +289,20 @@ def _paths_with_key(key: str) -> list[str]:
     return [name for name in keys() if name.partition(".")[2] == key]
 
 
-def _variable_warnings(env: Mapping[str, str]) -> list[str]:
-    """Returns warnings about variables with one underscore, not two, between group and key."""
+def _misspelt_variables(env: Mapping[str, str]) -> list[Mistake]:
+    """Reports the variables that have one underscore, not two, between group and key.
+
+    Such a variable may belong to the user's app if the setting has its own variable, too.
+    """
     paths = {f"{ENV_PREFIX}{path.replace('.', '_')}".upper(): path for path in keys()}
-    warnings = []
+    names = {name.upper() for name in env}
+    mistakes = []
     for name, value in sorted(env.items()):
         path = paths.get(name.upper())
         # Kubernetes sets TASKQ_BROKER_PORT=tcp://... for a service called taskq-broker.
-        if path is None or value.startswith(("tcp://", "udp://")):
+        if path is None or not value or value.startswith(("tcp://", "udp://")):
             continue
         intended = ENV_PREFIX + path.replace(".", "__").upper()
-        warnings.append(f"The environment variable {name} has no effect; did you mean {intended}?")
-    return warnings
+        if intended not in names:
+            mistakes.append(Mistake(name, f"is no setting; did you mean {intended}?"))
+    return mistakes

@@ -52,10 +52,9 @@ class Config(Group):
         """Reloads the file, with the original environment and overrides. Raises `ConfigError`."""
         return self if self._read is None else self._read()
 
-    def remember(self, sources: dict[str, str], warnings: list[str]) -> None:
-        """Records the source of each value, and the warnings. Only `load.py` calls this."""
+    def remember(self, sources: dict[str, str]) -> None:
+        """Records the source of each value. Only `load.py` calls this."""
         self._sources = dict(sources)
-        self._warnings = list(warnings)
 
     def warn(self, text: str) -> None:
         """Adds a warning. Only `load.py` calls this."""

@@ -100,7 +100,7 @@ class Registration:
     def replaces_hook(self, previous: Registration) -> bool:
         """Returns whether this hook replaces `previous`, instead of being added after it.
 
-        Logs a warning if it replaces a different function that has the same name.
+        Logs a warning if it replaces the same function with other data, such as another wrapper.
         """
         if self._is_edit_of(previous):
             return True
@@ -110,6 +110,8 @@ class Registration:
             # reload: one cell may register `english.greet`, and the next `french.greet`.
             is_reload = self._module != "__main__" and self._is_rerun_of(previous)
             return is_reload and self._code == previous._code
+        if self._code != previous._code and not self._is_rerun_of(previous):
+            return False  # Two definitions share a name, such as `_`.
         if not _are_same(self._function, previous._function):
             text = "The hook %s replaces another one of that name; to keep both, rename one."
             _log.warning(text, self._function.__qualname__)

@@ -27,6 +27,7 @@ from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
+from taskq.client.runtime.current_run import refuse_in_workflow
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import Ack, ExplainQueues, ListQueues, Nack, TaskResult
 from taskq.contrib.celery import properties
@@ -270,6 +271,8 @@ class Channel(virtual.Channel):
         seconds = options.get("timeout") or options.get("confirm_timeout") or session.seconds()
         mandatory = options.get("mandatory")
         with publishing(message, exchange, routing_key, session.options) as outgoing:
+            if outgoing.is_task:
+                refuse_in_workflow("Celery's apply_async")
             is_event = outgoing.is_transient and "hostname" in message["headers"]
             if is_event and not mandatory and self._declarations.kind_of(exchange) == "topic":
                 _call_soon(session.exchanges.publish_event, outgoing)

@@ -13,7 +13,7 @@ from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from chaos.live.node import LiveNode
-from taskq import Client, TaskqError
+from taskq import App, Client, TaskFailed, TaskqError, step
 from taskq.testing import Broker
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
 from tests.nodes import bring_up, serving_node
@@ -69,6 +69,21 @@ def test_a_broadcast_needs_no_listener(app: Any, connection: Any, way: str, capl
 def test_a_broadcast_raises_if_the_url_says_so(url: str) -> None:
     with make_app(f"{url}?unroutable=error") as app, pytest.raises(OperationalError):
         app.send_task("a", queue=Broadcast("caches"))
+
+
+def test_a_workflow_may_send_a_task_only_in_a_step() -> None:
+    with Broker() as broker, App(broker.url) as workflows, make_app(broker.url) as celery:
+
+        @workflows.workflow
+        def order() -> None:
+            step("send", lambda: celery.send_task("in a step").id)
+            celery.send_task("outside")
+
+        handle = order.submit()
+        broker.run(workflows)
+        with pytest.raises(TaskFailed, match="would submit again"):
+            handle.result(timeout=0)
+        assert [task.name for task in broker.client().tasks(queue="celery")] == ["in a step"]
 
 
 def test_a_misspelled_exchange_raises(app: Any) -> None:

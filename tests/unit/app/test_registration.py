@@ -75,10 +75,17 @@ def test_other_options_get_a_warning_and_both_queues_are_served(module, caplog):
     assert module["app"].worker_queues() == ["slow", "fast"]
 
 
-@pytest.mark.parametrize("decorator", ["task", "on_process_start"])
-def test_two_functions_of_one_name_get_a_warning(module, caplog, decorator):
-    exec(f"@app.{decorator}\ndef send(): return 1\n@app.{decorator}\ndef send(): return 2", module)
+def test_two_tasks_of_one_name_get_a_warning(module, caplog):
+    exec("@app.task\ndef send(): return 1\n@app.task\ndef send(): return 2", module)
     assert "to keep both" in caplog.text
+
+
+def test_two_hooks_of_one_name_are_both_kept_also_after_a_reload(module, caplog):
+    source = "@app.on_process_stop\ndef _(): return 1\n@app.on_process_stop\ndef _(): return 2"
+    for _ in range(2):
+        exec(source, module)
+        assert [hook() for hook in module["app"].hooks.on_process_stop] == [1, 2]
+    assert not caplog.records
 
 
 def test_the_statements_of_one_cell_are_one_run(module):
