@@ -27,6 +27,7 @@ def cross_check(config: Config) -> list[Mistake]:
         _check_mount,
         _check_raft,
         _check_raft_authentication,
+        _check_secrets,
         _check_members,
         _check_tls,
         _check_auth,
@@ -135,6 +136,18 @@ def _check_raft_authentication(config: Config) -> Iterator[Mistake]:
         )
 
 
+def _check_secrets(config: Config) -> Iterator[Mistake]:
+    """Reports a secret that is only $NAME, ${NAME} or $(command), which anybody could guess."""
+    for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
+        text = "" if secret is None else secret.get_secret_value()
+        if re.fullmatch(r"\$(\{.*\}|\(.*\)|[A-Z_][A-Z0-9_]*|[a-z_]+)", text):
+            yield Mistake(
+                f"{group}.secret",
+                "looks like a variable, but variables are not expanded here. Put the secret itself"
+                f" into TASKQ_{group.upper()}__SECRET",
+            )
+
+
 def _check_members(config: Config) -> Iterator[Mistake]:
     names: set[str] = set()
     addresses: set[tuple[str, int]] = set()
@@ -232,11 +245,4 @@ def warnings_of(config: Config) -> list[str]:
             "persistence.durability is interval: a crash or a power failure may lose changes that"
             f" were acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
         )
-    for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
-        # The pattern matches the start of $NAME, ${NAME} or $(command).
-        if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
-            warnings.append(
-                f"{group}.secret looks like a variable, but variables are not expanded: this text"
-                f" is used as the secret. Set TASKQ_{group.upper()}__SECRET instead."
-            )
     return warnings

@@ -247,9 +247,14 @@ def test_environment_leaves_other_names_alone() -> None:
     assert not any("TASKQ_" in warning for warning in config.warnings())
 
 
-def test_environment_with_one_underscore_is_noticed() -> None:
-    warnings = load(env={"TASKQ_AUTH_ENABLED": "true"}).warnings()
-    assert any("did you mean TASKQ_AUTH__ENABLED?" in warning for warning in warnings)
+def test_environment_with_one_underscore_is_refused() -> None:
+    (found,) = mistakes(env={"TASKQ_AUTH_ENABLED": "true"})
+    assert found.endswith("did you mean TASKQ_AUTH__ENABLED?")
+
+
+def test_environment_with_one_underscore_is_ignored_beside_the_setting() -> None:
+    env = {"TASKQ_BROKER_PORT": "7000", "TASKQ_BROKER__PORT": "7001"}
+    assert load(env=env).broker.port == 7001
 
 
 def test_environment_with_two_underscores_at_the_front_is_refused() -> None:

@@ -137,11 +137,20 @@ def test_what_is_left_of_a_secret_is_no_secret_where_it_is_short() -> None:
     assert len(SharedSecrets('"              "').keys) == 1
 
 
-def test_a_secret_that_is_the_name_of_a_variable_is_told() -> None:
-    env = {"TASKQ_RAFT__SECRET": "${SECRET_OF_THE_CLUSTER}", "TASKQ_BROKER__HOST": "127.0.0.1"}
-    (warning,) = load(env=env).warnings()
-    assert "looks like a variable" in warning
-    assert "SECRET_OF" not in warning
+@pytest.mark.parametrize("variable", ["TASKQ_RAFT__SECRET", "TASKQ_WEBHOOKS__SECRET"])
+@pytest.mark.parametrize(
+    "secret", ["${SECRET_OF_THE_CLUSTER}", "$SECRET_OF_THE_CLUSTER", "$(cat SECRET_OF_THE_CLUSTER)"]
+)
+def test_a_secret_that_is_the_name_of_a_variable_is_refused(variable: str, secret: str) -> None:
+    with pytest.raises(ConfigError, match="looks like a variable") as refused:
+        load(env={variable: secret})
+    assert "SECRET_OF" not in str(refused.value)
+
+
+@pytest.mark.parametrize("secret", ["k8$Qz(v1N0p$aW7x2Lr9", "$Qzv1N0paW7x2Lr9tB4e"])
+def test_a_random_secret_may_have_a_dollar_sign(secret: str) -> None:
+    env = {"TASKQ_RAFT__SECRET": secret, "TASKQ_BROKER__HOST": "127.0.0.1"}
+    assert load(env=env).warnings() == []
 
 
 @pytest.mark.parametrize(
