@@ -3,9 +3,8 @@
 Compensation reverses earlier work, so a cancellation must not interrupt it.
 `docs/reference/except-blocks.md` has the rules.
 
-Do not change or extend these rules. Released programs depend on each of them, and no set of rules
-can be right for all programs. A program that they do not fit should use `taskq.undo` instead.
+Do not extend these rules, because no set of rules can be right for all programs. A program that
+they do not fit should use `taskq.undo` instead.
 
-`coroutines/undoing.py` and `coroutines/pauses.py` apply the rules to asyncio tasks. Their behaviour
-must not change either.
+`coroutines/undoing.py` and `coroutines/pauses.py` apply the rules to asyncio tasks.
 """

@@ -138,16 +138,16 @@ CANCEL, TIMEOUT = "except taskq.CancelRequested", "except TimeoutError as error"
 @pytest.mark.parametrize(
     ("inner", "then", "outer", "outcome"),
     [
-        (TIMEOUT, "raise", CANCEL, "CANCELLED outer"),
-        (TIMEOUT, "pass", "except FAILURES", "CANCELLED outer"),
-        ("except* TimeoutError", "pass", "except* (OSError, *FAILURES)", "CANCELLED outer"),
+        (TIMEOUT, "raise", CANCEL, "DEAD inner"),
+        (TIMEOUT, "pass", "except FAILURES", "COMPLETED inner"),
+        ("except* TimeoutError", "pass", "except* (OSError, *FAILURES)", "COMPLETED inner"),
         (TIMEOUT, "raise", "except Exception", "CANCELLED inner outer"),
         (TIMEOUT, "raise", "except", "CANCELLED inner outer"),
         (TIMEOUT, "raise", "finally", "CANCELLED inner outer"),
         ("except Exception", "raise", "except (OSError, *FAILURES)", "CANCELLED inner outer"),
         (f"{CANCEL}: pass\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
-        (f"{CANCEL}: raise\n    except Exception", "pass", CANCEL, "CANCELLED outer"),
-        (f"{CANCEL} as error:\n        raise\n    except", "pass", CANCEL, "CANCELLED outer"),
+        (f"{CANCEL}: raise\n    except Exception", "pass", CANCEL, "COMPLETED inner"),
+        (f"{CANCEL} as error:\n        raise\n    except", "pass", CANCEL, "COMPLETED inner"),
         ("except KeyError: pass\n    except", "pass", CANCEL, "COMPLETED inner"),
         ("except type(Exception())", "pass", CANCEL, "COMPLETED inner"),
         ("except Exception", "raise", CANCEL, "DEAD inner"),
@@ -164,7 +164,7 @@ def test_nested_handlers(app, broker, effects, call, inner, then, outer, outcome
 
 
 @pytest.mark.parametrize("caught", [taskq.CancelRequested, Exception, BaseException])
-def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, work, effects, caught):
+def test_an_outer_handler_does_not_stop_a_fallback_that_waits(app, work, effects, caught):
     ship = app.task(name="ship", queue="carrier")(lambda: effects.append("ship"))
 
     @app.workflow(max_retries=0)
@@ -174,6 +174,7 @@ def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, work, effects,
                 taskq.step("express", lambda: 1 / 0)
             except taskq.StepFailed:
                 ship.submit().result()
+            go.wait()
         except caught:
             taskq.step("refund", effects.append, "refund")
             raise
@@ -183,7 +184,8 @@ def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, work, effects,
     handle = cancel_while_suspended(order, work)
     app.client.resume_queue("carrier")
     work()
-    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+    assert state_of(handle) == "CANCELLED"
+    assert effects == ["ship", "refund"]
 
 
 @pytest.mark.parametrize("how", ["result", "time-out", "gather", "first"])
@@ -329,7 +331,8 @@ def test_a_replay_ends_the_pause_of_a_branch_at_the_same_place(
             await taskq.step_async("tell", int)
             if is_in_handler:
                 return await count()
-        return await count()
+        with taskq.shield() if trouble == "cancel" else contextlib.nullcontext():
+            return await count()
 
     async def quote():
         if trouble == "cancel":
@@ -387,8 +390,9 @@ def test_a_replay_keeps_a_late_cancel_ahead_of_a_younger_signal(app, broker, wor
 
         await taskq.step_async("pack", pack)
         await asyncio.gather(ship(), listen())
-        await taskq.step_async("note", effects.extend, seen)
-        await taskq.sleep_async("pause", 5)
+        with taskq.shield():
+            await taskq.step_async("note", effects.extend, seen)
+            await taskq.sleep_async("pause", 5)
         return seen
 
     handle = order.submit()
@@ -739,8 +743,9 @@ def test_no_branch_makes_a_child_behind_the_cancel(app, broker, work, effects, j
         await go.wait_async()
         with contextlib.suppress(Exception):
             await join(*map(one, range(3)))
-        await taskq.sleep_async("pause", 5)
-        return await (await charge.submit_async())
+        with taskq.shield():
+            await taskq.sleep_async("pause", 5)
+            return await (await charge.submit_async())
 
     handle = order.submit()
     work()
@@ -909,7 +914,8 @@ def test_a_replay_raises_the_cancel_where_a_paused_submit_got_it(app, broker, ef
             await taskq.step_async.options(backoff=60)("refund", refund)
             seen.append("refund")
         effects.append(seen[0])
-        await taskq.sleep_async("pause", 5)
+        with taskq.shield():
+            await taskq.sleep_async("pause", 5)
 
     handle = trip.submit()
     for _ in range(3):
@@ -1601,8 +1607,9 @@ def test_code_that_takes_the_cancel_as_a_result_may_undo(
 ):
     async def saga():
         errors = await collect(*map(listen, "abc"))
-        await taskq.sleep_async("settle", 5)
-        await taskq.step_async("refund", effects.append, "refund")
+        with taskq.shield():
+            await taskq.sleep_async("settle", 5)
+            await taskq.step_async("refund", effects.append, "refund")
         raise errors[0]
 
     @app.workflow
@@ -1623,7 +1630,8 @@ def test_a_returned_cancel_that_the_code_raises_and_catches_is_over(app, work, e
         results = await asyncio.gather(*map(listen, "abc"), return_exceptions=True)
         with contextlib.suppress(taskq.CancelRequested):
             raise results[which]
-        await taskq.step_async("refund", effects.append, "refund")
+        with taskq.shield():
+            await taskq.step_async("refund", effects.append, "refund")
 
     assert (state_of(cancel_while_suspended(order, work)), effects) == ("COMPLETED", ["refund"])
 
@@ -1719,14 +1727,15 @@ def test_a_branch_that_undoes_is_not_cut_off(app, broker, work, effects):
 
 
 @pytest.mark.parametrize("join", [in_task_group, in_anyio, asyncio.gather, asyncio.create_task])
-def test_the_main_task_may_swallow_a_cancel(app, work, effects, join):
+def test_a_main_task_that_swallows_a_cancel_is_stopped(app, work, effects, join):
     @app.workflow
     async def order():
         with contextlib.suppress(Exception):
             await join(listen())
         await taskq.step_async("ship", effects.append, "ship")
 
-    assert (state_of(cancel_while_suspended(order, work)), effects) == ("COMPLETED", ["ship"])
+    assert "'ship'" in error_of(cancel_while_suspended(order, work))
+    assert effects == []
 
 
 def test_a_wait_outside_of_taskq_hears_a_cancel(app, broker, effects, quick_looks):

@@ -33,6 +33,10 @@ class Happened(StrEnum):
     COMMIT_BEGAN = "commit began"
     COMMIT_FAILED = "commit failed"
     COMMITTED = "committed"
+    # A bug has ended a `shield()` block halfway, or a later run has passed that block. Workers of
+    # version 0.6.0 ignore both.
+    SHIELD_BROKE = "shield broke"
+    SHIELD_PASSED = "shield passed"
     # How the workflow's function has ended.
     RETURNED = "returned"
     RESTARTED = "restarted"
@@ -53,7 +57,7 @@ class Event(NamedTuple):
 
     # A value of `Happened`.
     happened: str
-    # The task name of an undo, or the name of the first step of a commit.
+    # The task name of an undo, or the name of the first step of a commit or a `shield()` block.
     subject: str = ""
     # Identifies an undo in every run: a digest of its task and arguments, followed by a count that
     # tells identical declarations apart.
@@ -97,6 +101,8 @@ class UndoLog:
         self.commit_steps: dict[int, str] = {}
         # The serial of the last commit that has dropped every earlier undo without `always`, or 0.
         self.last_commit = 0
+        # The first steps of the `shield()` blocks that a bug has left unfinished.
+        self.broken_shields: frozenset[str] = frozenset()
         # How the function has ended; empty until then.
         self.ending = ""
         # Whether all undos that were due have run.
@@ -133,7 +139,13 @@ class UndoLog:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a commit with an unknown outcome may have made a pending undo obsolete."""
+        """Whether the pending undos may be the wrong ones.
+
+        A commit with an unknown outcome may have made an undo obsolete, and an unfinished
+        `shield()` block may have been about to declare one.
+        """
+        if self.broken_shields:
+            return True
         if not self.open_commits:
             return False
         last_began = max(self.open_commits.values())
@@ -177,6 +189,10 @@ class UndoLog:
             self._drop(event.dropped)
             if not any(undo.serial < began for undo in self.ordinary):
                 self.last_commit = self.length
+        elif event.happened == Happened.SHIELD_BROKE:
+            self.broken_shields |= {event.subject}
+        elif event.happened == Happened.SHIELD_PASSED:
+            self.broken_shields -= {event.subject}
         elif event.happened in _ENDINGS:
             self.ending = event.happened
             if self.ending in SUCCESSES:

@@ -85,7 +85,7 @@ def test_cancelling_says_why_an_order_stays_dead(shop, taskq):
     assert "inside taskq.commit()" in taskq("cancel", str(handle.id)).stderr
 
 
-def test_the_next_cancel_reports_a_swallowed_cancellation(shop, taskq):
+def test_the_status_says_how_to_continue_after_a_swallowed_cancellation(shop, taskq):
     @shop.app.workflow
     def stubborn():
         with suppress(Exception):
@@ -96,7 +96,7 @@ def test_the_next_cancel_reports_a_swallowed_cancellation(shop, taskq):
     shop.broker.run(shop.app)
     handle.cancel()
     shop.broker.run(shop.app)
-    assert re.search("caught its cancellation.*--force", taskq("cancel", str(handle.id)).stderr)
+    assert "taskq.shield()" in taskq("status", str(handle.id)).stdout
 
 
 @pytest.mark.parametrize(
