@@ -89,7 +89,10 @@ class Play:
             status = self._client.status(self._task_id)
         found = self.evidence.faults()
         right_ends = ["COMPLETED", "CANCELLED"] if self.mode == "cancel" else ["COMPLETED"]
-        if status.state.name not in right_ends:
+        # A program that catches its cancellation is stopped at its next unshielded step or wait.
+        may_be_stopped = self.mode == "cancel" and has_kind(self.program, "catch")
+        is_stopped = may_be_stopped and "has caught its cancellation" in status.reason
+        if status.state.name not in right_ends and not is_stopped:
             found["end"] = status.state.name, status.reason
         return found
 

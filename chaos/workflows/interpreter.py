@@ -7,12 +7,13 @@ depends on timing.
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 import taskq
 from chaos.workflows.account import RunLog
-from chaos.workflows.programs import ALWAYS, FAILURES, Block, Event, Job, Player
+from chaos.workflows.programs import ALWAYS, FAILURES, STOPPED_TEXT, Block, Event, Job, Player
 from taskq.messages.steps import Step
 from taskq.results import TaskState
 
@@ -23,6 +24,10 @@ class Contradiction(Exception):
     """No run may end with these steps."""
 
 
+class _Stopped(Exception):
+    """The run was stopped before this operation, because the code had caught its cancellation."""
+
+
 def interpret(run: RunLog, steps: Sequence[Step]) -> tuple[set[TaskState], list[Event]]:
     """The possible states and the events of a task after this last run. Raises Contradiction."""
     player = _Interpreter(run, steps)
@@ -30,6 +35,9 @@ def interpret(run: RunLog, steps: Sequence[Step]) -> tuple[set[TaskState], list[
         player.play(run.block).send(None)
     except StopIteration:
         return {TaskState.COMPLETED}, player.trace
+    except _Stopped:
+        _require(player.has_stopped_outside_undo, "it was stopped inside an undo")
+        return {TaskState.DEAD}, player.trace
     except taskq.CancelRequested:
         return {TaskState.CANCELLED}, player.trace
     except FAILURES as error:
@@ -51,6 +59,9 @@ class _Interpreter(Player):
         _require(len(places) <= bool(self.cancel), f"the cancel was raised at {places}")
         self._place = places[0] if places else None
         self._is_in_branch = self._is_undoing = self.has_undone = False
+        self._reached = {name for name, _ in run.trace}
+        self._was_stopped = bool(places) and STOPPED_TEXT in getattr(run.report, "error", "")
+        self.has_stopped_outside_undo = False
 
     async def undo(self, block: Block) -> None:
         before, self._is_undoing, self.has_undone = self._is_undoing, True, True
@@ -61,13 +72,19 @@ class _Interpreter(Player):
 
     async def side_by_side(self, blocks: list[Block]) -> list[Exception | None]:
         before, self._is_in_branch = self._is_in_branch, True
-        errors = [await self.branch(block) for block in blocks]
+        errors = []
+        for block in blocks:
+            with suppress(_Stopped):
+                errors.append(await self.branch(block))
         self._is_in_branch = before
+        if len(errors) < len(blocks):
+            raise _Stopped
         return errors
 
     def _heed_cancel(self, name: str, awaited: Sequence[str] = (), *, is_work: bool = True) -> None:
         """A wait gives way to a cancel exactly if one of its results came later, or never. The work
-        of an undo never does."""
+        of an undo never does. After the cancel, no other step begins."""
+        self._heed_stop(name)
         if is_work and self._is_undoing:
             _require(name != self._place, f"the cancel has skipped the undo {name}")
             return
@@ -81,6 +98,11 @@ class _Interpreter(Player):
         may_follow = self._is_in_branch and self._place is not None
         _require(not self.cancel or is_first or may_follow, f"{name} has overtaken the cancel")
 
+    def _heed_stop(self, name: str) -> None:
+        if self._was_stopped and name not in self._reached:
+            self.has_stopped_outside_undo |= not self._is_undoing
+            raise _Stopped
+
     def _ended(self, name: str) -> Step:
         step = self._steps.get(name)
         if step is None or not step.number:
@@ -89,6 +111,9 @@ class _Interpreter(Player):
 
     async def step(self, name: str, failures: int) -> Any:
         self._heed_cancel(name)
+        follows_cancel = self._place is not None and not self.cancel
+        is_allowed = self._is_undoing or self._is_in_branch or not follows_cancel
+        _require(is_allowed, f"the step {name} has followed the cancel")
         step = self._ended(name)
         if step.outcome == "ok":
             _require(failures != ALWAYS, f"{name} cannot succeed")
@@ -97,6 +122,7 @@ class _Interpreter(Player):
         raise taskq.StepFailed(name, "", "")
 
     async def now(self, name: str) -> str:
+        self._heed_stop(name)
         return datetime.fromisoformat(_value(self._ended(name))).isoformat()
 
     async def sleep(self, name: str, secs: float) -> None:
@@ -139,6 +165,7 @@ class _Interpreter(Player):
         return ended[0]
 
     async def restart(self, name: str, block: Block) -> None:
+        self._heed_stop(name)
         if name == self._place:
             self._heed_cancel(name, is_work=False)
         raise Contradiction("it has ended instead of restarting")

@@ -16,6 +16,8 @@ LEAVES = (LEAF, SINGLE_RUN_LEAF)
 # How the reason begins for a task that `at_most_once` or `total_timeout` has ended.
 INTERRUPTED_PREFIX = "not run again (at_most_once)"
 TIMED_OUT_PREFIX = "total_timeout of"
+# A part of the error of a workflow that was stopped because it went on after its cancellation.
+STOPPED_TEXT = "has caught its cancellation"
 RETRIES = 2
 # So many calls of a step's function fail.
 NEVER, ONCE, ALWAYS = 0, 1, 10**6

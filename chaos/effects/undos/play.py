@@ -35,7 +35,7 @@ class Line(NamedTuple):
     | failure | the code has given a reason to roll back | |
     | mismatch | the code has received the result of another call | that result |
     | dead | the operator has found the workflow dead | its error |
-    | settled | its status then named no undo | |
+    | settled | its status then named no undo or unfinished `shield()` block | |
     | resume, redrive | it was redriven with undos pending, or without | |
     | advised | the redrive began at a step that was advised | the step |
     | old keys | the redrive kept the idempotency keys | the step |
@@ -265,7 +265,8 @@ class _Player:
             return True  # The handling of its parent has revived it.
         owner = self._owners[task_id]
         self._trace.append(Line("dead", owner, detail=status.reason))
-        if not status.undos:
+        # An unfinished `shield()` block may have an undo that taskq does not know yet.
+        if not (status.undos or "taskq.shield() block" in status.reason):
             self._trace.append(Line("settled", owner))
             if task_id != self._id or not self._redrives_left:
                 return False

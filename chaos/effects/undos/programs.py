@@ -82,8 +82,6 @@ class _Module:
         self.plans: dict[str, Plan] = {}
         self.calls: list[str] = []
         self.points: list[str] = []
-        # Whether an undo is declared after its work.
-        self.declares_late = False
         self._numbers = count(1)
 
     def new_name(self, prefix: str) -> str:
@@ -105,8 +103,6 @@ class _Module:
         events += [Event("start", "flake", choice(self.calls)) for _ in range(choice([0, 1, 2]))]
         if self.random.random() < 0.4:
             place = choice(["start", self.pause()])
-            if self.declares_late:
-                place = "start"  # A later bug could keep the code from declaring that undo.
             events.append(Event(place, "bug", choice(self.points)))
         if self.random.random() < 0.2:
             events.append(Event(self.pause(), "deploy"))
@@ -197,7 +193,6 @@ class _Workflow:
 
     def booking(self) -> list[str]:
         """Declares the undo after its work, as if it needed the result."""
-        self._module.declares_late = True
         item = self.new_item()
         return _block("with taskq.shield()", self.call("do", item), self.undo(item))
 
