@@ -86,16 +86,16 @@ def site(tmp_path):
 
 def test_older_dates_a_restart_and_a_rollback(site):
     site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")}, date=10**9)
-    site.build("new", {"shop.py": APP + periodic("report", "*/90 * * * *")})
+    site.build("new", {"shop.py": APP + periodic("report", "*/45 * * * *")})
     site.build("other", {"mail.py": APP})
     site.start("other", "mail:app", says="Published")
     site.start("old", "shop:app")
     new = site.start("new", "shop:app", says="in the code: tidy")
-    assert "WARNING Schedule report: */90 means minute 0" in site.log
+    assert "WARNING Schedule report: */45 means minute 0" in site.log
     site.start("old", "shop:app", says="schedules of shop from a later deploy")
     site.wait_for("functions of shop from a later deploy")
     site.publishes("mail.ping mail.pong shop.ping shop.pong shop.report")
-    assert site.schedules == {"report": "*/90 * * * *"}
+    assert site.schedules == {"report": "*/45 * * * *"}
     stop(new)
     site.has("report", "tidy")
     until(lambda: any("earlier release again" in log.read_text() for log in site.logs))
