@@ -18,8 +18,9 @@ _DEADLOCK = " This is a deadlock: the runs that block it are waiting for each ot
 # A worker releases a workflow that its code does not fit in the same way as an unknown task. The
 # cause does not say which of the two has happened, nor whether the task is a workflow.
 _CODE_DOES_NOT_FIT = (
-    " For a workflow, this can also mean that a repeated step has other arguments, or that the"
-    " worker lacks a patch, a signal or an encryption key. The worker's log has the reason."
+    " For a workflow, this can also mean that a repeated step has other arguments, or a moved"
+    " step, a gather or an undo. Or the worker lacks a patch, a signal or an encryption key. The"
+    " worker's log has the reason, and what to do."
 )
 _UNREPORTED_QUEUES = " Some workers have not yet reported which queues they serve."
 

@@ -51,7 +51,7 @@ from taskq.workflows.runs.records.history import (
 from taskq.workflows.runs.records.undo_log import Happened
 from taskq.workflows.runs.records.values import Schema
 from taskq.workflows.runs.run import Run
-from taskq.workflows.runs.steps.names import StepNames, is_from_handler
+from taskq.workflows.runs.steps.names import StepNames, advice_on_moved_call, is_from_handler
 from taskq.workflows.runs.steps.replay import RunningStep, RunSteps
 from taskq.workflows.runs.waiting.mailbox import Mailbox, changed_answer_text
 from taskq.workflows.runs.waiting.waits import Waitable
@@ -372,20 +372,21 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
             return Finding(Problem.CONTRADICTS, "It would roll back at a place that it has passed.")
     stored_count = len(run.history.undos.entries)
     pending = undos.log.pending.values()
-    undeclared = [undo for undo in pending if undo.serial not in undos.declared]
+    undeclared = [undo for undo in pending if undo.serial not in undos.matcher.declared]
     # An undo's serial number is its position in the log, so new undos follow the stored entries.
     new = [undo for undo in pending if undo.serial > stored_count]
-    if new and undeclared:
+    # `named_tasks` has the task names of all undos that the code has declared in this replay. The
+    # run itself stops if a new undo may replace a stored one of the same task.
+    removed = [undo for undo in undeclared if undo.name not in undos.named_tasks]
+    if new and removed:
         text = (
-            f"It would declare the undo {new[0].name} in place of the stored {undeclared[0].name}, "
-            "with another task or other arguments. Both would run."
+            f"It would declare the undo {new[0].name} in place of the stored {removed[0].name}. "
+            "Both would run."
         )
         return Finding(Problem.REPEATS, text)
     unknown = _unknown_undo(run)
     if unknown is not None:
         return unknown
-    # `named_tasks` has the task names of all undos that the code has declared in this replay.
-    removed = [undo for undo in undeclared if undo.name not in undos.named_tasks]
     if removed and is_suspended:
         text = (
             f"The code no longer declares the pending undo {removed[0].name}. It still runs, "
@@ -461,25 +462,28 @@ def _check_steps(
     # `doubt` is a warning that stored results may belong to other calls.
     if run.steps.doubt:
         return Finding(Problem.UNCHECKED, run.steps.doubt)
-    return _removed_child(run, ahead) if is_suspended else None
+    return _removed_call(run, ahead, is_suspended=is_suspended)
 
 
-def _removed_child(run: Run, ahead: list[Step]) -> Finding | None:
-    """Warns of a removed child that is named after its task, as any later submit of it would be.
+def _removed_call(run: Run, ahead: list[Step], *, is_suspended: bool) -> Finding | None:
+    """Warns of a removed step or child, because a later call with its name would stop the workflow.
 
-    The replay ends at the current wait, so it cannot tell whether such a submit follows.
+    The replay ends at the current wait or the next step, so it cannot tell whether a call follows.
     """
-    if run.context.name == GRAPH_NAME:
+    if run.context.name == GRAPH_NAME or run.is_last:
         return None  # A graph does not submit its finished parts again.
     for step in ahead:
+        is_passed = is_suspended or step.made < run.steps.position
+        # A child without arguments has no digest, but any submit of its task would get its name.
         has_default_name = step.kind == CHILD and step.name == step.child_name
-        if has_default_name and not is_from_handler(step) and run.definition.find_task(step.name):
+        is_task_gone = has_default_name and not run.definition.find_task(step.name)
+        may_clash = (step.digest or has_default_name) and not is_task_gone
+        if is_passed and may_clash and not is_from_handler(step):
             text = (
-                f"The code no longer submits the stored child {step.name!r}. If it submits that "
-                "task later, it gets the stored child, and the work is skipped. Give the later "
-                "child another name with options(step=...)."
+                f"The code no longer makes the stored {_title(step)} at its place. A later call "
+                "with that name stops the workflow, or is skipped if it has the same arguments. "
             )
-            return Finding(Problem.UNCHECKED, text)
+            return Finding(Problem.UNCHECKED, text + advice_on_moved_call(step))
     return None
 
 

@@ -31,8 +31,8 @@ SENTENCES = [
         Cause("unknown_name", "q", until_wall_ms=NOW + 3_000, unknown_releases=2),
         "No worker that claimed it has a task with this name (2 times so far; after 10 it is dead)."
         " The next attempt is in 3 s. For a workflow, this can also mean that a repeated step has"
-        " other arguments, or that the worker lacks a patch, a signal or an encryption key. The"
-        " worker's log has the reason.",
+        " other arguments, or a moved step, a gather or an undo. Or the worker lacks a patch, a"
+        " signal or an encryption key. The worker's log has the reason, and what to do.",
         "unknown name",
     ),
     (

@@ -50,21 +50,6 @@ def test_specs_that_differ_only_in_options_are_told_apart(app, broker):
     assert handle.result(0) == ["asia", "eu", "us"]
 
 
-def test_specs_with_other_arguments_take_the_children_that_are_left(app, broker, caplog):
-    echo, runs = app.task(name="echo")(lambda value: value), iter([[1, 2, 3], [9, 1, 8]])
-
-    @app.workflow
-    def changing():
-        return taskq.gather("all", [echo.spec(one) for one in next(runs)])
-
-    handle = changing.submit()
-    broker.run(app)
-    assert handle.result(0) == [2, 1, 3]
-    assert (
-        "had other arguments, so their results are matched to the specs by position" in caplog.text
-    )
-
-
 @pytest.mark.parametrize("how", ["submit", "gather"])
 @pytest.mark.parametrize("keeps_name", [False, True])
 def test_a_child_whose_task_has_moved_is_the_same_step(app, broker, how, keeps_name):

@@ -13,32 +13,30 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 
-# The serial numbers of the undos that were declared before the current workflow was called.
-undos_of_callers: ContextVar[frozenset[int]] = ContextVar(
-    "taskq_undos_of_callers", default=frozenset()
-)
+# How many undos were declared before the current workflow was called.
+undo_count_of_callers: ContextVar[int] = ContextVar("taskq_undo_count_of_callers", default=0)
 
 
 def call_in_workflow[Result](run: Run, function: Callable[[], Result]) -> Result:
     """Calls the function of a nested workflow, and returns its result, which may be a coroutine."""
-    serials = frozenset(run.undos.declared)
-    if not serials:
+    count = run.undos.matcher.count
+    if not count:
         return function()
-    token = undos_of_callers.set(serials)
+    token = undo_count_of_callers.set(count)
     try:
         result: Any = function()
     finally:
-        undos_of_callers.reset(token)
+        undo_count_of_callers.reset(token)
     if type(result) is CoroutineType:
-        result = _await_called(result, serials)
+        result = _await_called(result, count)
     return cast("Result", result)
 
 
-async def _await_called(coroutine: Coroutine[Any, Any, Any], serials: frozenset[int]) -> Any:
-    """Awaits a nested async workflow while `undos_of_callers` is set to `serials`."""
-    outer = undos_of_callers.get()
-    undos_of_callers.set(serials)
+async def _await_called(coroutine: Coroutine[Any, Any, Any], count: int) -> Any:
+    """Awaits a nested async workflow while `undo_count_of_callers` is set to `count`."""
+    outer = undo_count_of_callers.get()
+    undo_count_of_callers.set(count)
     try:
         return await coroutine
     finally:
-        undos_of_callers.set(outer)
+        undo_count_of_callers.set(outer)

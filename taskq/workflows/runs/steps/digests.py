@@ -73,6 +73,18 @@ def describe_shorter_calls(
             yield ",".join([*positional[:count], *selection]).encode("utf-8", "replace")
 
 
+def identifiers_in(values: Iterable[object], depth: int = _DEPTH_MAX) -> Iterator[str]:
+    """Yields the texts, integers and ids in some values, as they would appear in a step's name."""
+    for value in values:
+        if isinstance(value, (str, int, *_PRINTABLE)):
+            yield str(value)
+        elif depth and isinstance(value, list | tuple):
+            yield from identifiers_in(value[:_ITEM_COUNT_MAX], depth - 1)
+        elif depth:
+            fields = value if isinstance(value, dict) else _fields_of(value)
+            yield from identifiers_in(islice(fields.values(), _MEMBER_COUNT_MAX), depth - 1)
+
+
 class StepCalls:
     """Describes the calls of the steps in one run."""
 

@@ -164,10 +164,10 @@ def coroutine(shop: Shop, script: str) -> Any:
         ("s1 n c g f t", "s1 n c g f t", None),
         ("s1 s2 w", "s1 s2 w s3", None),
         ("s1 s2 w", "s1 s2 ?s3 w", None),
-        ("s1 s2 t", "s2 t", None),
-        ("s1 s2 t", "s1 t s3", None),
-        ("s1 s2 w", "s1 w", None),
-        ("s1 s2 f w", "s1 f w s3", None),
+        ("s1 s2 t", "s2 t", "unchecked"),
+        ("s1 s2 t", "s1 t s3", "unchecked"),
+        ("s1 s2 w", "s1 w", "unchecked"),
+        ("s1 s2 f w", "s1 f w s3", "unchecked"),
         ("s1 s2 t", "s2 s1 t", None),
         ("s1 s2 t", "s1 n s2 t", None),
         ("s1 s2 t", "s1 ?s3 s2 t", None),
@@ -202,7 +202,7 @@ def test_changes(shop: Shop, style: Any, old: str, new: str, problem: str | None
     [
         ("s1 w1 s2 w2", []),
         ("s1 w3 s2 w2", ["repeats"]),
-        ("s1 w1 w2", []),
+        ("s1 w1 w2", ["unchecked"]),
         ("s1 w1 s2 s3 w2", ["inserted"]),
     ],
 )
@@ -256,7 +256,8 @@ def test_a_removed_child_that_a_later_submit_would_get_is_a_warning(shop: Shop) 
     shop.deploy(version())
     (finding,) = shop.check()["findings"]
     assert finding["problem"] == "unchecked"
-    assert "no longer submits the stored child 'pack'" in finding["text"]
+    assert "stored child 'pack'" in finding["text"]
+    assert "if not taskq.patched" in finding["text"]
 
 
 def test_equal_findings_are_grouped(shop: Shop) -> None:
@@ -517,6 +518,8 @@ def saga(shop: Shop, script: str) -> Any:
                     go.wait()
                 case "child":
                     shop.pack.submit(argument).result()
+                case "gather":
+                    gather("all", map(shop.pack.spec, argument))
                 case "rollback":
                     library.rollback()
                 case "fail":
@@ -531,14 +534,15 @@ def saga(shop: Shop, script: str) -> Any:
 @pytest.mark.parametrize(
     ("old", "new", "problem"),
     [
-        ("undo:1 pay wait", "undo:2 pay wait", "repeats"),
+        ("undo:1 pay wait", "undo:2 pay wait", ""),
+        ("undo:1 pay wait", "undo_far pay wait", "repeats"),
         ("undo:1 pay wait", "undo:1 undo:2 pay wait", ""),
         ("undo:1 pay wait", "undo_by_keyword:1 pay wait", ""),
         ("undo:1 pay wait", "pay wait", "unchecked"),
         ("undo:1 pay wait", "undo:1 pay rollback", "contradicts"),
         ("undo:1 pay wait", "undo:1 pay fail", "dies"),
         ("undo:1 pay commit undo:1 wait", "undo:2 pay commit undo:1 wait", ""),
-        ("undo:1 open_commit", "undo:2 open_commit", "repeats"),
+        ("undo:1 open_commit", "undo:2 open_commit", ""),
         ("undo_far pay rollback", "other", ""),
         ("undo_far:always pay", "other", ""),
         ("mail:a mail:b wait", "mail:b mail:a wait", "dies"),
@@ -554,6 +558,35 @@ def test_changes_of_undos_and_repeats(
     assert shop.problems() == []
     shop.deploy(saga(shop, new), codec=codec)
     assert shop.problems() == problem.split()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_resumed"),
+    [
+        ("pay undo:1 wait", "pay undo:2 wait", False),
+        ("pay undo:1 wait ship", "pay undo:2 wait ship", True),
+        ("pay undo:1 wait ship", "undo:2 pay wait ship", False),
+        ("undo:1 pay wait", "undo:2 screen pay wait", False),
+        ("undo:1 undo:2 pay wait", "undo:1 undo:3 pay wait", False),
+        ("gather:ab wait", "gather:ac wait", False),
+        ("mail:a wait mail:b", "wait mail:b", True),
+    ],
+)
+def test_a_stop_at_changed_arguments_is_reported_with_the_advice_of_the_worker(
+    shop: Shop, old: str, new: str, is_resumed: bool
+) -> None:
+    handle = shop.begin(saga(shop, old))
+    if is_resumed:
+        go.send(handle)
+    shop.deploy(saga(shop, f"{new} wait"))
+    (finding,) = shop.check()["findings"]
+    if not is_resumed:
+        go.send(handle)
+    shop.work()
+
+    assert finding["problem"] == "dies"
+    assert "Then redrive the task." in handle.status().reason
+    assert finding["text"].startswith(handle.status().reason.partition(" (not undone")[0])
 
 
 @pytest.mark.parametrize("ending", ["rollback", "fail", "commit", "undo:2 wait", ""])

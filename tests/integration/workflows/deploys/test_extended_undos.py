@@ -32,9 +32,9 @@ def roll_back_after_deploy(scene, old_calls, new_calls):
         pytest.param(["a", "a"], ["a1", "a"], "a a", id="added to the first of two"),
         pytest.param(["a"], ["a1", "a"], "a+1 a", id="longer call inserted before"),
         pytest.param(["a"], ["a", "a1"], "a+1 a", id="longer call inserted after"),
-        pytest.param(["a"], ["b"], "b a", id="other customer"),
-        pytest.param(["a1"], ["a2"], "a+2 a+1", id="changed value"),
-        pytest.param(["a1"], ["a"], "a a+1", id="removed"),
+        pytest.param(["a"], ["b"], "a", id="other customer of a stored step"),
+        pytest.param(["a1"], ["a2"], "a+1", id="changed value"),
+        pytest.param(["a1"], ["a"], "a+1", id="removed"),
     ],
 )
 def test_which_undos_run_after_a_deploy_has_changed_their_arguments(
