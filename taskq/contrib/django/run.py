@@ -46,7 +46,7 @@ from taskq.functions.context import TaskContext as AttemptContext
 from taskq.functions.context import current_task
 from taskq.functions.function import PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
-from taskq.functions.rules import NoRetry, Retry
+from taskq.functions.rules import NoRetry, Retry, Rules
 from taskq.results import TaskState
 from taskq.typed.lazy_text import all_evaluated
 
@@ -238,6 +238,7 @@ class DjangoRun:
 
     def _may_run_again(self, error: BaseException) -> bool:
         """Returns whether the cluster may start another attempt after this error."""
+        error = Rules().deciding(error)
         # An attempt that was stopped from outside, or that asked to run later, may be repeated even
         # if the task has no retries left.
         if self._run.is_cancelled or (isinstance(error, Retry) and error.after_ms is not None):

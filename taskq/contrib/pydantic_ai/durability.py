@@ -60,7 +60,7 @@ from taskq.contrib.pydantic_ai.replay import CallReplay
 from taskq.contrib.pydantic_ai.steps import Data, ResultCodec, step, stored_data, wait
 from taskq.functions.context import current_task, take_back
 from taskq.functions.rules import NoRetry
-from taskq.workflows.runs.errors import CancelRequested, Suspended
+from taskq.workflows.runs.errors import CancelRequested, Suspended, leaves
 from taskq.workflows.runs.records.history import OK, STEP
 from taskq.workflows.runs.run import Run, running_workflow
 from taskq.workflows.steps import sleep, sleep_async
@@ -190,7 +190,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
             with traced_once, tool_mode:
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
-            is_futile = would_repeat(error, run.definition.rules.retry_on)
+            is_futile = would_repeat(error, run.definition.rules)
             if is_futile and not run.final_errors.includes(error):
                 # The steps of the model's latest answer, if the error rejects that answer.
                 rejected: list[str] = []
@@ -199,7 +199,8 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
                     rejected = agent_run.response_steps
                 # Prevent automatic retries, which would replay the same steps and fail again. An
                 # operator can still retry the workflow, and the `rejected` steps then run again.
-                run.final(error, rejected)
+                for leaf in leaves(error):
+                    run.final(leaf, rejected)
                 if self._streams:
                     for name in rejected:
                         take_back(run.context, name)  # retracts the text from the task's output

@@ -13,7 +13,7 @@ from typing import Any
 from pydantic_ai import exceptions
 from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
-from taskq.functions.rules import Exceptions, Retry
+from taskq.functions.rules import Retry, Rules
 from taskq.primitives.lazy_imports import lookup
 from taskq.text.step_text import step_origin
 from taskq.typed.codec import JSON
@@ -45,16 +45,19 @@ _TEXT_SIZE_MAX = 500
 _RETRY_AFTER_SECS_MAX = 3600
 
 
-def would_repeat(error: BaseException, retry_on: Exceptions | None) -> bool:
+def would_repeat(error: BaseException, rules: Rules) -> bool:
     """Returns whether a retry would fail with the same error.
 
     If the program lists the error's class in `retry_on`, the provider's status and hints are
     ignored. Only errors that Pydantic AI declares non-retryable are then considered permanent.
     """
-    if isinstance(error, retry_on or ()):
+    if isinstance(error, BaseExceptionGroup) and rules.deciding(error) is not error:
+        repeats = [would_repeat(member, rules) for member in error.exceptions]
+        # The members of a fallback are alternatives, so a retry helps if any model may recover.
+        is_fallback = isinstance(error, exceptions.FallbackExceptionGroup)
+        return all(repeats) if is_fallback else any(repeats)
+    if isinstance(error, rules.retry_on or ()):
         return bool(is_non_retryable(error))
-    if isinstance(error, BaseExceptionGroup):
-        return all(would_repeat(member, retry_on=None) for member in error.exceptions)
     if is_non_retryable(error):
         return True
     if not isinstance(error, exceptions.ModelAPIError):
@@ -80,12 +83,14 @@ def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
     # Error texts are stored unencrypted, so an encrypted workflow also hides the response body.
     secrets = ("headers", "body") if run.codec.encryption else ("headers",)
     note = _note(error, secrets)
-    retry_on = run.definition.rules.retry_on if options.retry_on is None else options.retry_on
-    if would_repeat(error, retry_on) or isinstance(error, _CONTROL_FLOW):
-        for leaf in leaves(error):  # the error itself, or the members of an exception group
-            run.final(leaf)
-    delay = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
-    if delay > 0 and run.will_retry(error) and not isinstance(error, Retry):
+    rules = options.rules_within(run.definition.rules)
+    members = list(leaves(error))  # the error itself, or the members of an exception group
+    directs_agent = any(isinstance(member, _CONTROL_FLOW) for member in members)
+    if directs_agent or would_repeat(error, rules):
+        for member in members:
+            run.final(member)
+    delay = _requested_delay_secs(error)
+    if delay > 0 and run.will_retry(error) and not rules.requested_retry(error):
         cause = error
         # With `counts=True`, the delayed attempt uses up a retry like any other.
         error = Retry(str(cause), after=delay, counts=True)
@@ -93,6 +98,14 @@ def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
     if note and note not in getattr(error, "__notes__", ()):
         error.add_note(note)
     return error
+
+
+def _requested_delay_secs(error: BaseException) -> float:
+    """Returns the longest delay for which a provider has asked, or 0."""
+    is_fallback = isinstance(error, exceptions.FallbackExceptionGroup)
+    if isinstance(error, BaseExceptionGroup) and not is_fallback:
+        return max(map(_requested_delay_secs, error.exceptions))
+    return model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
 
 
 def _note(error: Exception, secrets: tuple[str, ...]) -> str:

@@ -16,7 +16,6 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from taskq.functions.rules import Retry
 from taskq.workflows.coroutines.branches import Branch
 from taskq.workflows.runs.errors import explicit_causes, leaves
 
@@ -67,7 +66,7 @@ class UncaughtTimeouts:
             error.add_note(await self._advice(names[0]))
             # Mark the error as final, which prevents retries. Do not do so if the code has asked
             # for a retry, or has read its attempt number and so may take another path next time.
-            if not (run.state.uses_attempt or isinstance(error, Retry)):
+            if not (run.state.uses_attempt or run.definition.rules.requested_retry(error)):
                 for leaf in leaves(error):
                     run.final(leaf)
         elif stored and not causing_steps and not run.final_errors.includes(error):

@@ -261,6 +261,40 @@ def test_a_chain_of_models_is_retried_if_one_may_recover(
     assert (state_of(handle), len(first.requests)) == ("DEAD", count)
 
 
+@pytest.mark.parametrize(("statuses", "count"), [((400, 503), 1), ((503, 503), 3)])
+def test_concurrent_requests_in_a_tool_are_retried_if_all_may_recover(
+    ai, app, broker, statuses, count
+):
+    calls = []
+
+    def ask_all():
+        calls.append("call")
+        errors = [ai.exceptions.ModelHTTPError(status, "m") for status in statuses]
+        raise ExceptionGroup("requests", errors)
+
+    agent = with_tool(ai, ask_all, {})
+    handle = asking(app, agent, options={"max_retries": 2, "backoff": 0}).submit()
+    broker.run(app)
+    assert state_of(handle) == "DEAD"
+    assert len(calls) == count
+
+
+def test_a_delay_that_a_provider_asks_for_counts_inside_a_group(ai, app, broker):
+    calls = []
+
+    def ask_all():
+        calls.append("call")
+        error = ai.exceptions.ModelHTTPError(429, "m", headers={"retry-after": "600"})
+        raise ExceptionGroup("requests", [error])
+
+    asking(app, with_tool(ai, ask_all, {}), options={"max_retries": 1, "backoff": 0}).submit()
+    broker.run(app)
+    assert len(calls) == 1
+    broker.advance(601)
+    broker.run(app)
+    assert len(calls) == 2
+
+
 # --- options --------------------------------------------------------------------------------------
 
 

@@ -71,6 +71,7 @@ def test_coroutines():
         (tasks.order, ["tea"], tasks.OutOfStock),
         (tasks.order, [], TypeError),
         (tasks.return_an_id, [], TypeError),
+        (tasks.decline_in_a_group, [], ExceptionGroup),
         (tasks.return_too_much, [], taskq.TaskFailed),
         (tasks.crash, [], taskq.TaskFailed),
         (tasks.crash_at_most_once, [], taskq.TaskFailed),

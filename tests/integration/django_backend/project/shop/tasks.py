@@ -62,6 +62,11 @@ def return_too_much():
     return "x" * 4_000_000
 
 
+@task(max_retries=3, backoff=0.01)
+def decline_in_a_group():
+    raise ExceptionGroup("payments", [taskq.NoRetry("the card has expired")])
+
+
 @task
 def read_the_environment():
     return os.environ.get("PREPARED_IN") == str(os.getpid())
