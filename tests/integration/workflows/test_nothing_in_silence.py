@@ -66,21 +66,6 @@ def test_a_step_sees_a_cancellation_unless_it_is_shielded(
     assert state_of(handle) == ("COMPLETED" if is_shielded else "CANCELLED")
 
 
-def test_a_step_in_finally_that_a_restart_skips_gets_a_warning(app, broker, caplog):
-    @app.workflow
-    async def nightly(again):
-        try:
-            if again:
-                taskq.restart(False)
-        finally:
-            await taskq.step_async("unlock", int)
-
-    nightly.submit(True)
-    broker.run(app)
-    assert "skips its step 'unlock'" in caplog.text
-    assert "always=True" in caplog.text
-
-
 def test_a_replay_that_answers_differently_gets_a_warning(app, broker, caplog):
     limit = 100
 

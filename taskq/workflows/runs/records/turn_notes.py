@@ -2,7 +2,7 @@
 
 The cluster numbers the results of steps, but it does not see asyncio's timers or threads. So the
 workflow records each such event as a tick, and most of these notes list ticks. The other notes have
-no value, and are explained in `coroutines/detours.py`.
+no value, and are explained in `coroutines/detours.py` and `steps/handlers.py`.
 """
 
 import json
