@@ -100,7 +100,8 @@ def test_a_status_in_finally_is_set_again_after_a_bug(scene):
 
     scene.start(job)
     scene.is_deployed = True
-    assert scene.redrive() == "COMPLETED: failed done"
+    assert scene.redrive() == "DEAD: failed"
+    assert scene.redrive_from("status") == "COMPLETED: failed done"
 
 
 @pytest.mark.parametrize("fails_again", [False, True])
@@ -111,13 +112,16 @@ def test_a_name_that_two_runs_have_used_once_does_not_repeat(scene, fails_again)
         run_number = next(runs)
         try:
             if run_number == 1 or (fails_again and run_number == 3):
-                raise taskq.Retry(after=0)
-        finally:
+                raise LookupError
+        except LookupError:
             scene.step("bill", detail=run_number)
+        else:
+            scene.step("bill", detail=run_number)
+        go.wait()
         go.wait()
 
     scene.start(job)
-    assert scene.wake() == "COMPLETED: bill+1 bill+2"
+    assert scene.wake(times=2) == "COMPLETED: bill+1 bill+2"
 
 
 def chat_of(scene, kind, options_of):
