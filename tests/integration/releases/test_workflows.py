@@ -236,6 +236,50 @@ def test_a_forgotten_worker_of_0_4_leaves_a_workflow_with_undos_alone(site):
     assert order.result(timeout=30) == "refunded"
 
 
+HANDLING_PROGRAM = """
+import pathlib
+import taskq
+
+app = taskq.App(queue="shop")
+
+def record(effect):
+    with open("effects", "a") as file:
+        file.write(f"order {effect}\\n")
+
+@app.workflow(name="order", max_retries=0)
+def order():
+    try:
+        int("many")
+    except ValueError:
+        taskq.step("default", record, "default")
+    try:
+        pathlib.Path("address").read_text()
+    except FileNotFoundError:
+        taskq.step("ask", record, "ask")
+        taskq.Signal("go").wait()
+    taskq.step("ship", record, "ship")
+"""
+
+
+def test_the_previous_release_finishes_a_workflow_with_notes_about_handlers(site):
+    (site.folder / "flows.py").write_text(HANDLING_PROGRAM)
+    order = site.begin(PRESENT, BEGIN_ORDER)["order"]
+    site.work(PREVIOUS.version)
+    GO.send(order)
+    order.result(timeout=30)
+    assert site.effects()["order"] == [["default"], ["ask"], ["ship"]]
+
+
+def test_a_workflow_may_skip_a_handler_in_which_the_previous_release_has_left_it(site):
+    (site.folder / "flows.py").write_text(HANDLING_PROGRAM)
+    order = site.begin(PREVIOUS.version, BEGIN_ORDER)["order"]
+    (site.folder / "address").touch()
+    site.work(PRESENT)
+    GO.send(order)
+    order.result(timeout=30)
+    assert site.effects()["order"] == [["default"], ["ask"], ["ship"]]
+
+
 SHIELDED_PROGRAM = """
 import pathlib
 import taskq

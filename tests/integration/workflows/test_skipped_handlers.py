@@ -201,6 +201,34 @@ def test_a_run_that_is_lost_during_the_first_step_of_a_handler_leaves_it_open(sc
     assert follow_advice(scene) == "COMPLETED: charge mark ship"
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_run_that_its_worker_stops_leaves_the_finally_block_to_the_next_run(scene, is_async):
+    def copy():
+        if taskq.current_task().attempt == 1:
+            raise taskq.RunStopped("the time limit is over")
+        scene.do("copy")
+
+    def job():
+        try:
+            taskq.step("copy", copy)
+        finally:
+            scene.step("unlock")
+
+    async def async_job():
+        try:
+            if taskq.current_task().attempt == 1:
+                taskq.current_task().cancel("the time limit is over")
+                asyncio.current_task().cancel()
+                await asyncio.sleep(0)
+            await scene.step_async("copy")
+        finally:
+            await scene.step_async("unlock")
+
+    workflow = scene.app.workflow(name="job", backoff=0)(async_job if is_async else job)
+    scene.handle = workflow.submit()
+    assert scene.run() == "COMPLETED: copy unlock"
+
+
 def test_a_handler_whose_skip_was_accepted_is_protected_when_it_runs_again(scene):
     def order():
         try:

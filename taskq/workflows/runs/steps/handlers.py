@@ -15,12 +15,14 @@ A redrive from a handler's first step drops its notes. If that would also drop o
 stopped run stores a *skip note* to redrive from. Dropping that note closes the handler.
 """
 
+import asyncio
 import logging
 import re
 import shlex
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
+from taskq.functions.interruption import RunStopped
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import Restart, StepResult, dead_end_name
 from taskq.workflows.runs.errors import CancelRequested, Suspended, causes, explicit_causes, leaves
@@ -107,9 +109,19 @@ class Handlers:
             self._leave_handlers()
 
     def before_step(self) -> None:
-        """Opens the caller's handler, if there is one, because new work is about to begin."""
+        """Opens the caller's handler, if there is one, because new work is about to begin.
+
+        If the worker is stopping the run, raises the handled exception instead. The next run will
+        continue before the handler, as after a crash.
+        """
         handling = self._handling() if self._visits else None
-        visit = handling and self._visits.get(id(handling.error))
+        if handling is None:
+            return
+        for cause in causes(handling.error):
+            is_cancelled = isinstance(cause, asyncio.CancelledError)
+            if isinstance(cause, RunStopped) or (is_cancelled and self._run.context.stop_reason):
+                raise cause
+        visit = self._visits.get(id(handling.error))
         if visit and visit.first not in self._open and not self._run.is_direct:
             # `history.last` grows with each note, so no earlier run has used this serial.
             handler = _Handler(visit.first, self._run.history.last)

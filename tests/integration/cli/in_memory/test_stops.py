@@ -54,8 +54,38 @@ class ReorderedLoop(Stop):
         self.scene.step("ship")
 
 
-STOPS = [ReorderedLoop]
-STOPS_AFTER_A_DEPLOY = [ReorderedLoop]
+class SkippedHandler(Stop):
+    last_words = "the first reversed step."
+    outcome = "COMPLETED: charge mark ship"
+
+    def job(self):
+        self.scene.step("charge")
+        try:
+            assert self.scene.is_deployed, "a bug"
+            self.scene.step("ship")
+        except AssertionError:
+            self.scene.step("mark")
+            go.wait()
+            raise
+
+
+class SkippedFinally(Stop):
+    last_words = "`."
+    outcome = "COMPLETED: lock unlock"
+
+    def job(self):
+        self.scene.step("lock")
+        go.wait()
+        try:
+            if not self.is_fixed:
+                library.rollback()
+        finally:
+            self.scene.step("unlock")
+        library.rollback()
+
+
+STOPS = [SkippedHandler, SkippedFinally, ReorderedLoop]
+STOPS_AFTER_A_DEPLOY = [SkippedHandler, ReorderedLoop]
 
 
 def one_line(text):
