@@ -8,7 +8,8 @@ from pathlib import Path
 import click
 
 from chaos.attack import page
-from chaos.attack.rows import FORMS, ROWS
+from chaos.attack.namespace import has_namespaces
+from chaos.attack.rows import FORMS, PROTECTED, ROWS
 from chaos.attack.run import run
 from chaos.attack.scene import Amount
 from chaos.record import append
@@ -25,7 +26,7 @@ SECURITY = Path(__file__).parents[2] / "SECURITY.md"
     "names",
     multiple=True,
     metavar="ROW",
-    help="Run only this attack, or those for one cluster setup: plain, tls or gateway.",
+    help="Run only this attack, or those for one cluster setup: plain, tls, gateway or protected.",
 )
 @click.option("--short", is_flag=True, help="Run brief attacks concurrently, as CI does.")
 @click.option("--home", metavar="FOLDER", help="Keep the nodes' data and logs in this folder.")
@@ -50,6 +51,11 @@ def main(
     rows = list(ROWS)
     if names:
         rows = [row for row in rows if row.name in names or row.form in names]
+    if any(row.form == PROTECTED for row in rows) and not has_namespaces():
+        raise click.UsageError(
+            "the attack on protected mode needs a network namespace (`unshare` and `ip`): run this"
+            " as root, or choose other attacks with --only"
+        )
     amount = Amount(minutes * 60, crowd, tries)
     if short:
         amount = SHORT

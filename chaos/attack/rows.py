@@ -3,13 +3,20 @@
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from chaos.attack import crowds, guests, keys, listeners, noise, peers, queues
+from chaos.attack import crowds, guests, keys, listeners, noise, outside, peers, queues
 from chaos.attack.gateway import bodies, connections, sites, tenants
 from chaos.attack.gateway import keys as gateway_keys
 from chaos.attack.scene import Scene
 from chaos.attack.tries import Tries
 
-FORMS = {"plain": Scene.plain, "tls": Scene.tls, "gateway": Scene.gateway}
+# The form whose attacks need a network namespace.
+PROTECTED = "protected"
+FORMS = {
+    "plain": Scene.plain,
+    "tls": Scene.tls,
+    "gateway": Scene.gateway,
+    PROTECTED: Scene.protected,
+}
 
 
 class Row(NamedTuple):
@@ -170,5 +177,12 @@ ROWS = (
         connections.slow,
         form="gateway",
         beside=True,
+    ),
+    Row(
+        "protected mode",
+        "from outside loopback, at a node without keys: every request, route and gRPC call, the"
+        " web UI, and forged proxy headers",
+        outside.protected_mode,
+        form=PROTECTED,
     ),
 )

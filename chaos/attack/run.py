@@ -1,16 +1,20 @@
 """Runs attacks against test clusters, and measures the resources that the nodes use."""
 
 import asyncio
+import json
+import sys
 import time
 import traceback
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import astuple
 from pathlib import Path
 from typing import Any
 
 from chaos.attack.bystander import Bystander
 from chaos.attack.memory import Peaks
-from chaos.attack.rows import FORMS, Row
+from chaos.attack.namespace import in_namespace
+from chaos.attack.rows import FORMS, PROTECTED, ROWS, Row
 from chaos.attack.scene import Amount, Scene
 from chaos.attack.stranger import Closed
 from chaos.attack.tries import Tries
@@ -65,12 +69,11 @@ async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) 
 
     async def one(form: str) -> list[dict[str, Any]]:
         chosen = [row for row in rows if row.form == form]
-        told: list[dict[str, Any]] = []
-        if chosen:
-            async with _under_way(home / form, amount, form) as attack:
-                for group in _groups(chosen, beside=beside):
-                    told += await attack.rows(group)
-        return told
+        if not chosen:
+            return []
+        if form == PROTECTED:
+            return await _attack_in_namespace(home / form, chosen, amount)
+        return await _attack(home / form, chosen, amount, beside=beside)
 
     started = time.monotonic()
     if beside:
@@ -84,6 +87,40 @@ async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) 
         "wall_secs": round(time.monotonic() - started, 1),
         "rows": [row for part in parts for row in part],
     }
+
+
+async def _attack(
+    home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool
+) -> list[dict[str, Any]]:
+    """Starts the cluster of rows that have the same form, and returns a result for each."""
+    told: list[dict[str, Any]] = []
+    async with _under_way(home, amount, rows[0].form) as attack:
+        for group in _groups(rows, beside=beside):
+            told += await attack.rows(group)
+    return told
+
+
+async def _attack_in_namespace(
+    home: Path, rows: Sequence[Row], amount: Amount
+) -> list[dict[str, Any]]:
+    """Runs `_attack` in a process that has a network namespace of its own."""
+    arguments = json.dumps([str(home), [row.name for row in rows], astuple(amount)])
+    process = await asyncio.create_subprocess_exec(
+        *in_namespace(sys.executable, "-m", __name__, arguments),
+        stdout=asyncio.subprocess.PIPE,
+        cwd=Path(__file__).parents[2],
+    )
+    output, _ = await process.communicate()
+    assert process.returncode == 0, "the attack in a network namespace failed"
+    told: list[dict[str, Any]] = json.loads(output)
+    return told
+
+
+def _main(arguments: str) -> None:
+    """The process of `_attack_in_namespace`."""
+    home, names, amount = json.loads(arguments)
+    rows = [row for row in ROWS if row.name in names]
+    json.dump(asyncio.run(_attack(Path(home), rows, Amount(*amount), beside=False)), sys.stdout)
 
 
 def _groups(rows: Sequence[Row], *, beside: bool) -> list[list[Row]]:
@@ -184,3 +221,7 @@ async def _under_way(home: Path, amount: Amount, form: str) -> AsyncIterator[Att
         async with Bystander(scene) as bystander:
             assert await bystander.is_served(AGAIN_SECS), bystander.failures
             yield Attack(scene, bystander)
+
+
+if __name__ == "__main__":
+    _main(sys.argv[1])

@@ -1,10 +1,11 @@
 """Sets up the cluster under attack: three nodes that require API keys, and their data.
 
-The keys are in a file that the nodes watch. There are three setups, called *forms*:
+The keys are in a file that the nodes watch. There are four setups, called *forms*:
 
 - `plain`: the client port is unencrypted, and the Raft port uses a shared secret.
 - `tls`: all ports use TLS, and clients also need certificates.
 - `gateway`: like `plain`, with REST, gRPC and the web UI.
+- `protected`: one node with a gateway, but without keys, and with the default `broker.host`.
 """
 
 import asyncio
@@ -113,6 +114,16 @@ class Scene:
         """With keys, and a gateway beside each node; not running yet."""
         scene = cls._made(home, amount, GATEWAY_SETTINGS, None, amount.gateway_count)
         scene.has_gateways = True
+        return scene
+
+    @classmethod
+    def protected(cls, home: Path, amount: Amount) -> Scene:
+        """In protected mode; not running yet. It listens on all addresses: see `namespace.py`."""
+        scene = cls._made(home, amount, {**GATEWAY_SETTINGS, "auth.enabled": False}, None, 1)
+        scene.has_gateways = True
+        for node in scene.cluster.nodes.values():
+            node.config = None
+            del node.settings["broker.host"]
         return scene
 
     @classmethod

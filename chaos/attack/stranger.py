@@ -30,14 +30,18 @@ class Stranger:
 
     @classmethod
     async def connect(
-        cls, port: int, context: ssl.SSLContext | None = None, name: str | None = None
+        cls,
+        port: int,
+        context: ssl.SSLContext | None = None,
+        name: str | None = None,
+        host: str = "127.0.0.1",
     ) -> Stranger:
         """With TLS where there is a context, to a server of that name. Raises Closed."""
         try:
             async with asyncio.timeout(TIMEOUT_SECS):
                 return cls(
                     *await asyncio.open_connection(
-                        "127.0.0.1", port, ssl=context, server_hostname=name if context else None
+                        host, port, ssl=context, server_hostname=name if context else None
                     )
                 )
         except (OSError, EOFError) as error:

@@ -29,6 +29,7 @@ AT_ONCE = 64
 # Of the nodes. The first takes the rows that fill a gateway, so that others can run beside them.
 FIRST, OTHERS = slice(1), slice(1, None)
 CLOSED = "closed"
+LOOPBACK = "127.0.0.1"
 PAGE = {"Taskq-Page": "1"}
 # The ports speak in the clear, so no authorities need to be loaded.
 _NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -68,13 +69,14 @@ class Http:
 
     name = "REST"
 
-    def __init__(self, client: httpx.AsyncClient, ports: list[int]) -> None:
+    def __init__(self, client: httpx.AsyncClient, ports: list[int], host: str) -> None:
         self.client = client
+        self._host = host
         self._ports = itertools.cycle(ports)
 
     def url(self, path: str) -> str:
         """On the next node."""
-        return f"http://127.0.0.1:{next(self._ports)}{path}"
+        return f"http://{self._host}:{next(self._ports)}{path}"
 
     async def send(self, method: str, path: str, key: str | None = None, **how: Any) -> Answer:
         """Any request. `how`: as for httpx."""
@@ -227,14 +229,16 @@ def code_of(error: Any) -> str:
     return str(error.trailing_metadata().get(CODE_KEY) or error.code().name)
 
 
-def channel_to(port: int) -> grpc.aio.Channel:
+def channel_to(port: int, host: str = LOOPBACK) -> grpc.aio.Channel:
     """A connection of its own."""
-    return grpc.aio.insecure_channel(f"127.0.0.1:{port}", _CHANNEL)
+    return grpc.aio.insecure_channel(f"{host}:{port}", _CHANNEL)
 
 
 @asynccontextmanager
-async def callers(scene: Scene, nodes: slice = OTHERS) -> AsyncIterator[tuple[Http, Grpc]]:
-    """Clients of these nodes."""
+async def callers(
+    scene: Scene, nodes: slice = OTHERS, host: str = LOOPBACK
+) -> AsyncIterator[tuple[Http, Grpc]]:
+    """Clients of these nodes, which they reach at the address `host`."""
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=8)
     async with AsyncExitStack() as stack:
         client = httpx.AsyncClient(
@@ -242,5 +246,5 @@ async def callers(scene: Scene, nodes: slice = OTHERS) -> AsyncIterator[tuple[Ht
         )
         await stack.enter_async_context(client)
         ports = scene.grpc_ports[nodes]
-        channels = [await stack.enter_async_context(channel_to(port)) for port in ports]
-        yield Http(client, scene.rest_ports[nodes]), Grpc(channels)
+        channels = [await stack.enter_async_context(channel_to(port, host)) for port in ports]
+        yield Http(client, scene.rest_ports[nodes], host), Grpc(channels)

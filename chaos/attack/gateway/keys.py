@@ -13,6 +13,7 @@ from chaos.attack.gateway.callers import (
     CLOSED,
     PAGE,
     Answer,
+    Grpc,
     Http,
     bearer,
     callers,
@@ -48,17 +49,21 @@ def expect(tries: Tries, answers: Iterable[Answer], *codes: str) -> None:
 async def no_key(scene: Scene, tries: Tries) -> None:
     """Every route, call, view and action without a key. The key is refused before the message."""
     async with callers(scene) as (http, rpc):
-        asked = [
-            *(http.ask(None, request(MESSAGE_OF[one.command]), one) for one in ROUTES),
-            *(rpc.ask(None, request(row)) for row in rows()),
-            *_whole_page(http, PAGE),
-            http.send("GET", EVENTS),
-            *_functions(http, None),
-            http.send("POST", f"/v1/queues/{QUEUE}/tasks", content=b"{not JSON"),
-            rpc.send("SubmitTask", b"\xff not protobuf"),
-            rpc.send("Work", _BEGIN),
-        ]
-        expect(tries, await together(asked), NO_KEY)
+        expect(tries, await together(everything(http, rpc)), NO_KEY)
+
+
+def everything(http: Http, rpc: Grpc) -> list[Awaitable[Answer]]:
+    """Every route, call, view and action, without a key."""
+    return [
+        *(http.ask(None, request(MESSAGE_OF[one.command]), one) for one in ROUTES),
+        *(rpc.ask(None, request(row)) for row in rows()),
+        *_whole_page(http, PAGE),
+        http.send("GET", EVENTS),
+        *_functions(http, None),
+        http.send("POST", f"/v1/queues/{QUEUE}/tasks", content=b"{not JSON"),
+        rpc.send("SubmitTask", b"\xff not protobuf"),
+        rpc.send("Work", _BEGIN),
+    ]
 
 
 async def wrong_key(scene: Scene, tries: Tries) -> None:
@@ -130,7 +135,10 @@ async def small_role(scene: Scene, tries: Tries) -> None:
             asked += [rpc.ask(key, request(row)) for row in rows() if not may_send(role, row)]
         asked += [rpc.send("Work", _BEGIN, scene.keys[one]) for one in ("viewer", "producer")]
         asked.append(http.send("GET", EVENTS, scene.keys["worker"]))
-        asked += _functions(http, scene.keys["worker"])
+        asked.append(http.send("GET", DOCUMENT_PATH, scene.keys["worker"]))
+        asked.append(
+            http.send("POST", "/page/session", json={"key": scene.keys["worker"]}, headers=PAGE)
+        )
         login = await http.log_in(scene.keys["viewer"])
         for name, body in page_actions(QUEUE, str(uuid4()), str(uuid4())).items():
             asked.append(http.send("POST", f"/page/act/{name}", json=body, headers=login))

@@ -7,11 +7,12 @@ import pytest
 
 from chaos.attack import page
 from chaos.attack.__main__ import SHORT
-from chaos.attack.rows import ROWS, Row
+from chaos.attack.rows import PROTECTED, ROWS, Row
 from chaos.attack.run import run
 
 GATEWAY = [row for row in ROWS if row.form == "gateway"]
-NODE = [row for row in ROWS if row.form != "gateway"]
+OUTSIDE = [row for row in ROWS if row.form == PROTECTED]
+NODE = [row for row in ROWS if row not in GATEWAY + OUTSIDE]
 
 
 @pytest.mark.slow
@@ -21,6 +22,7 @@ NODE = [row for row in ROWS if row.form != "gateway"]
     [
         pytest.param(GATEWAY, id="gateway"),
         pytest.param(NODE, id="node"),
+        pytest.param(OUTSIDE, id="protected", marks=pytest.mark.root),
     ],
 )
 def test_nobody_gets_in(tmp_path: Path, rows: list[Row]) -> None:
