@@ -133,6 +133,25 @@ def test_a_forced_cancellation_ends_the_workflow(scene, start):
     assert scene.run() == "CANCELLED: charge"
 
 
+def test_a_bug_that_meets_the_retry_of_a_later_step_leaves_the_block_in_doubt(scene, app, broker):
+    @app.workflow(max_retries=1, backoff=1)
+    def order():
+        bug_at(scene, "start")
+        taskq.undo(scene.task.spec("release"))
+        with taskq.shield():
+            scene.step("charge")
+            scene.step("look up")
+            taskq.undo(scene.task.spec("refund"))
+        go.wait()
+
+    scene.broken = {"look up"}
+    scene.handle = order.submit()
+    assert scene.run() == "RETRYING: charge"
+    settle(scene, "start")
+    assert cancel(scene) == "DEAD: charge"
+    assert scene.redrive() == "CANCELLED: charge look up refund release"
+
+
 def test_a_fix_may_remove_the_block(scene):
     def order():
         taskq.undo(scene.task.spec("release"))

@@ -8,7 +8,7 @@ is identified by its first stored step. That has two uses:
   is then *broken*, and the undo log is in doubt until a run has passed the block.
 
 A bug can also end a replay before it reaches the block. So a workflow with an undo log stores a
-note when it is suspended inside a block, and another note when it leaves that block.
+note when it is suspended or retried inside a block, and another when it leaves that block.
 """
 
 from collections.abc import Iterator, Set
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 # The suffixes of the two notes, after the name of the block's first step.
-_SUSPENDED = note_of("", "suspended in shield")
+_OPEN = note_of("", "shield open")
 _LEFT = note_of("", "shield left")
 
 
@@ -89,7 +89,7 @@ class ShieldBlocks:
             self._unfinished.remove(block)
         step = block.first_step
         # An outer block with the same first step shares the notes, and has not ended yet.
-        if step + _SUSPENDED in self._history.steps and self.first_step() != step:
+        if step + _OPEN in self._history.steps and self.first_step() != step:
             self._run.exchange.note_once(step + _LEFT)
 
     def _is_bug(self, error: BaseException) -> bool:
@@ -143,14 +143,14 @@ class ShieldBlocks:
         log = run.undos.log
         if not (self._unfinished or log.length) or log.ending or run.undos.ending:
             return
-        if run.report is not None:
-            self._note_suspension()
+        if run.exchange.is_cut_off:
+            return
+        failure = run.failure
+        if failure and (isinstance(failure, NoRetry) or run.final_errors.includes(failure)):
+            self._break(failure, is_bug=True)  # taskq has refused the workflow's code.
+        elif failure or run.report is not None:  # The task is retried or suspended.
+            self._note_open_blocks()
             self.end_doubts()
-        elif run.failure is not None:
-            # taskq has failed the run. Only a NoRetry means that the code is at fault.
-            if not isinstance(run.failure, NoRetry) or run.exchange.is_cut_off:
-                return
-            self._break(run.failure, is_bug=True)
         elif error is not None:
             if not isinstance(error, Exception):  # The run was stopped.
                 return
@@ -166,12 +166,12 @@ class ShieldBlocks:
         broken = self._run.undos.log.broken_shields - still_open
         self._record_passed({step for step in broken if not self._is_ahead(step)})
 
-    def _note_suspension(self) -> None:
+    def _note_open_blocks(self) -> None:
         run = self._run
         if run.undos.log.length and not isinstance(run.report, Restart):
             for block in self._unfinished:
                 if block.first_step and not block.bugs:
-                    run.exchange.note_once(block.first_step + _SUSPENDED)
+                    run.exchange.note_once(block.first_step + _OPEN)
 
     def _break(self, error: BaseException | None, *, is_bug: bool) -> None:
         """Finds and records the broken blocks of a run that has failed or was cancelled."""
@@ -198,8 +198,8 @@ class ShieldBlocks:
         """Yields the first steps of the blocks that earlier runs have not finished."""
         yield from self._run.undos.log.broken_shields
         for name in self._history.steps:
-            if name.endswith(_SUSPENDED):
-                step = name.removesuffix(_SUSPENDED)
+            if name.endswith(_OPEN):
+                step = name.removesuffix(_OPEN)
                 if not self._run.exchange.has_note(step + _LEFT):
                     yield step
 
