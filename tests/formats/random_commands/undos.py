@@ -7,7 +7,7 @@ from taskq.messages.undos import UndoEntry, UndoState, entry_name, serial_of
 from tests.formats.random_commands.scene import STEP_NAMES
 from tests.formats.random_commands.workflows import SIGNAL_NAMES, load_steps
 
-NOTES = steps.REPEATS_NOTE, steps.RESERVE_NOTE, steps.SWALLOWED_NOTE, "(ticks)/(turn 1)"
+NOTES = steps.REPEATS_NOTE, steps.RESERVE_NOTE, "(cancellation swallowed)", "(ticks)/(turn 1)"
 
 
 def store(scene):
