@@ -6,7 +6,7 @@ Like a payment provider, the checks ignore an effect whose idempotency key they 
 from collections.abc import Iterator
 
 from chaos.effects.undos.play import Line, Outcome
-from chaos.effects.undos.programs import Plan, Program
+from chaos.effects.undos.programs import ROOT, Plan, Program
 
 EFFECTS = ("do", "undo", "ship")
 
@@ -23,7 +23,8 @@ def problems(program: Program, outcome: Outcome) -> list[str]:
         for line in trace:
             if line.owner == owner:
                 found += account.add(line)
-        found += account.close(has_returned=ending.state == "done")
+        may_remain = set() if ending.name == ROOT else _not_repeated(owner, outcome.trace)
+        found += account.close(may_remain, has_returned=ending.state == "done")
         found += _sequence(owner, plan, outcome.trace)
         found += _causes(owner, plan, trace)
         found += _cancellation(owner, trace)
@@ -42,6 +43,23 @@ def _without_repeats(trace: list[Line]) -> list[Line]:
             keys.add(line.detail)
         lines.append(line)
     return lines
+
+
+def _not_repeated(owner: str, trace: list[Line]) -> set[str]:
+    """Returns the items that a child did before a redrive with the old keys, and not since.
+
+    The child had returned, which commits its work. Its successor has the same keys and so the same
+    owner, but undoes only the items that it reaches.
+    """
+    done: set[str] = set()
+    earlier: set[str] = set()
+    for line in trace:
+        if line.kind == "old keys":
+            earlier = set(done)
+        elif line.kind == "do" and line.owner == owner:
+            done.add(line.item)
+            earlier.discard(line.item)
+    return earlier
 
 
 def _calls(trace: list[Line]) -> Iterator[str]:
@@ -80,12 +98,12 @@ class _Account:
             for item in self._held - self._committed:
                 yield f"W1 the status names a pending undo: {item}"
 
-    def close(self, *, has_returned: bool) -> Iterator[str]:
+    def close(self, may_remain: set[str], *, has_returned: bool) -> Iterator[str]:
         """Compares what remains with what the workflow's ending requires."""
         expected = self._committed
         if has_returned:
             expected = {*self._plan.older, *self._plan.commits} - self._plan.always
-        for item in self._held - expected:
+        for item in self._held - expected - may_remain:
             yield f"W1 an undo that is due runs: {item}"
         for item in expected - self._held:
             yield f"W1 successful work remains: {item}"
