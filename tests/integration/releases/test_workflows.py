@@ -56,6 +56,11 @@ ENDS_IF_BEGUN_BY_0_3 = {
     "cancel_in_undo": "CANCELLED end undo-refund",
     "cancel_at_now": "CANCELLED end undo-now",
 }
+# Up to 0.6.0, an outer handler of the cancellation kept an inner handler from being shielded.
+ENDS_IF_BEGUN_BY = {
+    "0.3.0": ENDS_IF_BEGUN_BY_0_3,
+    PRESENT: {"cancel_in_except": "CANCELLED end refund undo-sleep"},
+}
 # Submits the workflows, and waits until each has made its first effect and is suspended.
 BEGIN_ALL = f"""
 import json, pathlib, time
@@ -179,7 +184,7 @@ def test_begun_workflows_finish_without_repeating_a_step(site, beginner, finishe
 
     effects = site.effects()
     ends = {name: end_of(handle, effects[name]) for name, handle in handles.items()}
-    assert ends == (ENDS | ENDS_IF_BEGUN_BY_0_3 if beginner == "0.3.0" else ENDS)
+    assert ends == ENDS | ENDS_IF_BEGUN_BY.get(beginner, {})
     assert all(first == [beginner, "begin"] for first, *_ in effects.values())
     enders = {version for name in ENDS for version, action in effects[name] if action == "end"}
     assert enders == set(finishers)
