@@ -333,7 +333,19 @@ def check(
     about_answers = _check_answers(run.mailbox.changed_answers, earlier_answers)
     if about_answers is not None and about_answers.problem is Problem.CONTRADICTS:
         return about_answers
-    return _check_undos(run, is_suspended=is_suspended) or finding or about_answers
+    about_undos = _check_undos(run, is_suspended=is_suspended)
+    return about_undos or _ignored_cancel(run) or finding or about_answers
+
+
+def _ignored_cancel(run: Run) -> Finding | None:
+    """Reports a workflow that an earlier version has let continue after its cancellation."""
+    if not run.undos.ignores_cancel:
+        return None
+    text = (
+        "It has caught its cancellation on a worker of 0.6.0 or older, and so continues. "
+        "To end it, run `taskq cancel ID --force`."
+    )
+    return Finding(Problem.UNCHECKED, text)
 
 
 def _check_answers(changed: Mapping[str, int], earlier: Mapping[str, int] | None) -> Finding | None:

@@ -766,3 +766,35 @@ def test_a_timestamp_in_an_answer_is_not_logged_as_a_changed_rule(
     result = shop.taskq("check", "checked_shop:app")
     assert "differs in each replay" in result.stdout
     assert "changed rule" not in result.stderr + caplog.text
+
+
+def catching_flow(shop: Shop) -> Any:
+    def flow() -> None:
+        for month in range(2):
+            with suppress(Exception):
+                step(f"charge {month}", shop.do)
+                sleep(f"month {month}", 3_600)
+
+    return flow
+
+
+def test_a_pending_cancellation_that_the_code_would_ignore_is_found(shop: Shop) -> None:
+    handle = shop.begin(catching_flow(shop))
+    assert shop.problems() == []
+    handle.cancel()
+    (finding,) = shop.check()["findings"]
+    assert finding["problem"] == "dies"
+    assert "'charge 1'" in finding["text"]
+
+
+def test_a_workflow_that_an_old_worker_has_let_ignore_its_cancellation_is_found(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    handle = shop.begin(catching_flow(shop))
+    handle.cancel()
+    with monkeypatch.context() as old_worker:
+        old_worker.setattr("taskq.workflows.runs.waiting.cancel.FINAL_CANCEL", "cancel")
+        old_worker.setattr("taskq.workflows.runs.waiting.cancel.Cancel.is_final", False)
+        shop.work()
+    (finding,) = shop.check()["findings"]
+    assert "--force" in finding["text"]
