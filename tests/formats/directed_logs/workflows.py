@@ -268,6 +268,14 @@ def child_at_a_dead_end_is_redriven_from_a_step_before_its_dead_parent(log):
     log.apply(steps.RedriveFrom(child.task_id, FAILED_STEP.name))
 
 
+@reaches("STOP_NOTES", level=6)
+def resumed_workflow_stores_why_it_was_stopped(log):
+    log.suspend(log.start(), pause_ms=1)
+    log.advance(1)
+    run = log.claim()
+    log.store(run, StepResult(steps.stop_name(run.token), "note", error="restore the code"))
+
+
 @reaches("HANDLED_CHILDREN", level=6)
 def workflow_reports_that_it_has_handled_the_failure_of_a_child(log):
     run = log.start()

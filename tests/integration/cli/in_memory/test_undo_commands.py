@@ -162,7 +162,17 @@ def test_a_redrive_after_undos_is_refused(shop, taskq, command):
     "command", ["dead redrive --all", "redrive --all --yes", "redrive --all --yes --from-start"]
 )
 def test_a_bulk_redrive_skips_the_child_of_an_undone_order(shop, taskq, command):
-    shop.app.client.delete_dead([dead_order(shop, "ship").id])
+    @shop.app.workflow
+    def cancelled_order():
+        library.undo(shop.do.spec("refund"))
+        shop.do.submit("ship")
+        approved.wait()
+
+    shop.broken = {"ship"}
+    handle = cancelled_order.submit()
+    shop.play(handle)
+    handle.cancel()
+    assert shop.play(handle) == "CANCELLED: refund"
     result = taskq(*command.split(), "--json")
     assert result.exit_code == 0
     assert json.loads(result.stdout)["skipped"] == {"undone": 1}
