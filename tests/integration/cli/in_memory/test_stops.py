@@ -3,11 +3,13 @@
 import re
 import shlex
 import sys
+from contextlib import nullcontext
 from types import ModuleType
 
 import pytest
 
 import taskq as library
+from taskq.workflows.runs.host import Host
 from tests.integration.gateway.page.test_workflow_views import asking
 from tests.integration.workflows.scene import Scene, go
 from tests.unit.gateway.page.rig import view
@@ -54,6 +56,76 @@ class ReorderedLoop(Stop):
         self.scene.step("ship")
 
 
+class MovedStep(Stop):
+    last_words = "check_arguments=False. Then redrive the task."
+    outcome = "COMPLETED: mail+old ship"
+
+    def job(self):
+        if not self.scene.is_deployed:
+            self.scene.step("mail", detail="old")
+        go.wait()
+        if self.scene.is_deployed:
+            step = library.step.options(check_arguments=not self.is_fixed)
+            step("mail", self.scene.do, "mail", detail="new")
+        self.scene.step("ship")
+
+
+class ChangedGather(Stop):
+    last_words = "options(check_arguments=False). Then redrive the task."
+    outcome = "COMPLETED: ann bob ship"
+
+    def job(self):
+        has_new_items = self.scene.is_deployed and (not self.is_fixed or library.patched("cy"))
+        people = ["ann", "cy"] if has_new_items else ["ann", "bob"]
+        library.gather("pay", map(self.scene.task.spec, people))
+        go.wait()
+        self.scene.step("ship")
+
+
+class ChangedUndo(Stop):
+    last_words = "ahead of it. Then redrive the task."
+    outcome = "COMPLETED: charge ship"
+
+    def job(self):
+        self.scene.step("charge")
+        refund = self.scene.task.options(check_arguments=not self.is_fixed)
+        library.undo(refund.spec("refund", "reworded" if self.scene.is_deployed else "old"))
+        go.wait()
+        self.scene.step("ship")
+
+
+class CaughtCancellation(Stop):
+    last_words = "again. Then redrive the task."
+    outcome = "CANCELLED: charge refund"
+
+    def job(self):
+        self.scene.step("charge")
+        try:
+            go.wait()
+        except library.CancelRequested as error:
+            cancellation = error
+        with library.shield() if self.is_fixed else nullcontext():
+            self.scene.step("refund")
+        raise cancellation
+
+    def cause(self, task_id):
+        self.scene.app.client.cancel(task_id)
+
+
+class BrokenShield(Stop):
+    last_words = "Fix the code, and redrive the task."
+    outcome = "COMPLETED: charge ship"
+
+    def job(self):
+        go.wait()
+        with library.shield():
+            self.scene.step("charge")
+            if not self.is_fixed:
+                raise KeyError("receipt")
+            library.undo(self.scene.task.spec("refund"))
+        self.scene.step("ship")
+
+
 class SkippedHandler(Stop):
     last_words = "the first reversed step."
     outcome = "COMPLETED: charge mark ship"
@@ -69,8 +141,8 @@ class SkippedHandler(Stop):
             raise
 
 
-class SkippedFinally(Stop):
-    last_words = "`."
+class SkippedByRollback(Stop):
+    last_words = "Then run `taskq dead redrive ID`."
     outcome = "COMPLETED: lock unlock"
 
     def job(self):
@@ -84,8 +156,40 @@ class SkippedFinally(Stop):
         library.rollback()
 
 
-STOPS = [SkippedHandler, SkippedFinally, ReorderedLoop]
-STOPS_AFTER_A_DEPLOY = [SkippedHandler, ReorderedLoop]
+class SkippedHandlerWithUndo(SkippedHandler):
+    def job(self):
+        library.undo(self.scene.task.spec("refund"))
+        super().job()
+
+
+class SkippedByRestart(Stop):
+    last_words = "Then run `taskq dead redrive ID`."
+    outcome = "COMPLETED: lock unlock"
+
+    def job(self, is_first=True):
+        if not is_first:
+            return
+        go.wait()
+        self.scene.step("lock")
+        try:
+            if not self.is_fixed:
+                library.restart(is_first=False)
+        finally:
+            self.scene.step("unlock")
+        library.restart(is_first=False)
+
+
+STOPS_BEFORE_THE_WAIT = [ReorderedLoop, ChangedGather, ChangedUndo]
+STOPS = [
+    *STOPS_BEFORE_THE_WAIT,
+    MovedStep,
+    CaughtCancellation,
+    BrokenShield,
+    SkippedHandler,
+    SkippedHandlerWithUndo,
+    SkippedByRestart,
+    SkippedByRollback,
+]
 
 
 def one_line(text):
@@ -95,15 +199,21 @@ def one_line(text):
 def stop_workflow(scene, stop, *, is_child=False):
     """Runs the stop's workflow until it is dead, and returns its id."""
     if is_child:
-        child = scene.app.workflow(name="child", max_retries=0)(lambda: stop.job())
+        child = scene.app.workflow(name="child", max_retries=0)(stop.job)
         scene.start(lambda: child.submit().result())
         (task_id,) = [task.id for task in scene.app.client.search(name="child")]
     else:
-        scene.start(lambda: stop.job())
+        scene.start(stop.job)
         task_id = scene.handle.id
     stop.cause(task_id)
-    assert scene.run().startswith("DEAD")
+    scene.run()
+    assert scene.app.client.status(task_id).state is library.TaskState.DEAD
     return task_id
+
+
+def outermost_dead(scene, task_id):
+    """Returns the id of a stopped workflow's parent if that has died too, or else its own id."""
+    return scene.handle.id if scene.handle.status().finished else task_id
 
 
 def advice_in_web_ui(scene, task_id):
@@ -123,7 +233,7 @@ def test_the_status_the_log_and_the_web_ui_have_the_whole_advice(kind, scene, ta
     task_id = stop_workflow(scene, kind(scene))
 
     advice = advice_in_web_ui(scene, task_id)["stop"]
-    assert advice.endswith(kind.last_words)
+    assert advice.endswith(kind.last_words.replace("ID", str(task_id)))
     (logged,) = [line for line in caplog.messages if "failed permanently" in line]
     assert advice in logged
     for command in ("status", "dead show"):
@@ -136,9 +246,9 @@ def test_the_status_the_log_and_the_web_ui_have_the_whole_advice(kind, scene, ta
 @pytest.mark.parametrize("is_child", [False, True])
 @pytest.mark.parametrize("kind", STOPS)
 def test_the_web_ui_offers_no_redrive_that_the_advice_does_not_name(kind, is_child, scene):
-    stop_workflow(scene, kind(scene), is_child=is_child)
+    task_id = stop_workflow(scene, kind(scene), is_child=is_child)
 
-    advice = advice_in_web_ui(scene, scene.handle.id)
+    advice = advice_in_web_ui(scene, outermost_dead(scene, task_id))
     assert advice["warning"] == ""
     for choice in advice["choices"]:
         assert f"{choice['task_id']} --from {shlex.quote(choice['step'])}`" in advice["stop"]
@@ -149,24 +259,26 @@ def test_the_web_ui_offers_no_redrive_that_the_advice_does_not_name(kind, is_chi
 @pytest.mark.parametrize("kind", STOPS)
 def test_following_the_advice_continues_the_workflow(kind, is_child, scene, taskq):
     stop = kind(scene)
-    stop_workflow(scene, stop, is_child=is_child)
-    advice = advice_in_web_ui(scene, scene.handle.id)["stop"]
+    task_id = stop_workflow(scene, stop, is_child=is_child)
+    shown_id = outermost_dead(scene, task_id)
+    advice = advice_in_web_ui(scene, shown_id)["stop"]
 
     stop.fix()
-    assert follow(advice, scene.handle.id, taskq) == ""
-    _, _, effects = scene.run().partition(":")
-    assert kind.outcome.endswith(f":{effects}")
-    if not is_child:
-        assert scene.run() == kind.outcome
+    assert follow(advice, shown_id, taskq) == ""
+    scene.run()
+    state = scene.app.client.status(task_id).state
+    assert " ".join([f"{state.name}:", *scene.effects]) == kind.outcome
+    if state is library.TaskState.COMPLETED:
+        assert scene.handle.status().state is state
 
 
-@pytest.mark.parametrize("kind", STOPS_AFTER_A_DEPLOY)
+@pytest.mark.parametrize("kind", [*STOPS_BEFORE_THE_WAIT, SkippedHandler])
 def test_check_has_the_whole_advice(kind, scene, taskq, monkeypatch):
     module = ModuleType("stopping_shop")
     module.app = scene.app
     monkeypatch.setitem(sys.modules, module.__name__, module)
     stop = kind(scene)
-    scene.start(lambda: stop.job())
+    scene.start(stop.job)
 
     scene.is_deployed = True
     assert kind.last_words in one_line(taskq("check", "stopping_shop:app").stdout)
@@ -176,6 +288,68 @@ def test_a_later_failure_does_not_get_the_advice_of_an_earlier_stop(scene):
     stop = ReorderedLoop(scene)
     task_id = stop_workflow(scene, stop)
 
-    stop.job = lambda: 1 / 0
-    assert scene.redrive().startswith("DEAD")
-    assert advice_in_web_ui(scene, task_id)["stop"] == ""
+    stop.fix()
+    assert scene.redrive(broken={"ship"}) == "DEAD: ann bob"
+    assert advice_in_web_ui(scene, task_id) is None
+
+
+def test_a_plain_redrive_of_a_workflow_that_needs_a_step_repeats_the_advice(scene, taskq):
+    task_id = stop_workflow(scene, SkippedHandler(scene))
+    advice = advice_in_web_ui(scene, task_id)["stop"]
+
+    warnings = one_line(taskq("dead", "redrive", str(task_id)).stderr)
+    assert advice in warnings
+    assert "stored error" not in warnings
+
+
+def test_the_advice_for_the_child_of_a_refunded_order_warns_of_the_refund(scene):
+    stop = ReorderedLoop(scene)
+    child = scene.app.workflow(name="child")(stop.job)
+
+    def order():
+        library.undo(scene.task.spec("refund"))
+        child.submit().result()
+
+    scene.start(order)
+    (task,) = scene.app.client.search(name="child")
+    stop.cause(task.id)
+    assert scene.run() == "DEAD: ann bob refund"
+    assert "only if its work is still wanted" in advice_in_web_ui(scene, task.id)["stop"]
+
+
+@pytest.fixture
+def other_workers(scene, monkeypatch):
+    """Makes the test broker's worker release a workflow that does not fit its code."""
+    scene.broker.run(scene.app)
+    monkeypatch.setattr(Host, "has_other_workers", property(lambda _: True), raising=False)
+
+
+@pytest.mark.usefixtures("other_workers")
+def test_a_workflow_that_waits_for_code_that_fits_has_the_advice_in_its_status(scene, taskq):
+    stop = ReorderedLoop(scene)
+    scene.start(stop.job)
+    stop.cause(scene.handle.id)
+    assert scene.run() == "SCHEDULED: ann bob"
+
+    advice = advice_in_web_ui(scene, scene.handle.id)["stop"]
+    assert stop.last_words in advice
+    assert advice in one_line(taskq("status", str(scene.handle.id)).stdout)
+
+
+@pytest.mark.usefixtures("other_workers")
+def test_a_released_workflow_still_knows_where_it_has_waited(scene):
+    stop = ReorderedLoop(scene)
+
+    def job():
+        for person in ["bob", "ann"] if scene.is_deployed and not stop.is_fixed else ["ann", "bob"]:
+            scene.step(person, "pay")
+        if stop.is_fixed and library.patched("invoice"):
+            scene.step("invoice")
+        go.wait()
+
+    scene.start(job)
+    stop.cause(scene.handle.id)
+    assert scene.run() == "SCHEDULED: ann bob"
+    stop.fix()
+    scene.broker.advance(1)
+    assert scene.run() == "COMPLETED: ann bob"
