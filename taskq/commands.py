@@ -622,7 +622,11 @@ class ListDead(NamedTuple):
     weight=count_of("task_ids"),
 )
 class RedriveDead(NamedTuple):
-    """Makes dead tasks ready again. They keep their ids and history, and their counters reset."""
+    """Makes dead tasks ready again. They keep their ids and history, and their counters reset.
+
+    From feature level 7 on, a child is refused if its workflow has handled its failure, or has run
+    its undos. ActOnTasks with its id redrives it anyway.
+    """
 
     task_ids: TaskIds
 
