@@ -178,6 +178,11 @@ def error_of_a_child_ends_like_the_mark_of_a_rollback(log):
     log.apply(commands.RedriveDead([child.task_id]))
 
 
+@reaches("EXACT_VALUES", level=6)
+def workflow_begins(log):
+    log.store(log.start(), StepResult("first"))
+
+
 @reaches("REPEATED_NAMES", level=4)
 def steps_with_digests_and_a_repeated_name(log):
     run = log.start()
