@@ -18,11 +18,13 @@ from typing import Any, NoReturn
 from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.functions.encryption import Encrypted
-from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, Codec
+from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec
+from taskq.typed.notes import has_notes
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.reading import Reading
-from taskq.typed.shape import Mismatch, Shape, kind_of
-from taskq.typed.signature import CallArguments, Types
+from taskq.typed.shape import Mismatch, Shape, using_old_conversions
+from taskq.typed.signature import CallArguments, Convert, Types
+from taskq.typed.unannotated import Unannotated
 from taskq.typed.untyped import UNTYPED
 from taskq.workflows.runs.records.values import Schema, schema_of_task
 
@@ -63,6 +65,9 @@ class Arguments:
         self._title = title
         self._types = types
         self._signature = types.signature
+        # A task that is submitted by name may be written in another language, and not every msgpack
+        # library skips the notes.
+        self._sends_notes = codec is not MSGPACK or types.signature is not None
         self.parameters = dict(types.signature.parameters) if types.signature else {}
         self._has_only_plain_parameters = all(
             parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
@@ -87,43 +92,67 @@ class Arguments:
             return bytes(payload)
         if not (args or kwargs):
             return b""
-        if self._types.doubt:  # A decorator might insert arguments.
-            self._warn_of_shifted_arguments(args)
-        args, kwargs = self.data(args, kwargs)
+        converted: list[object] = []
+        args, kwargs = self._each(self._writer(converted), args, kwargs)
         body: dict[str, Any] = {}
         if args:
             body["args"] = args
         if kwargs:
             body["kwargs"] = kwargs
         try:
+            if converted and self._sends_notes and has_notes(converted):
+                return self.codec.encode_payload(body)
             return self.codec.encode(body)
         except TypeError:
-            # `self.data` has already rejected every unsupported value except placeholders.
+            # The writer has already rejected every unsupported value except placeholders.
             raise HasPlaceholders(self._title, body) from None
 
     def data(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
-        """Converts arguments to plain data. Raises TypeError for an unsupported value."""
-        call_shape = self._types.shape(self.codec.key_types)
+        """Converts arguments to plain data for keys and tags. Raises TypeError if it cannot.
 
-        def write(label: str, shape: Shape, value: object) -> Any:
-            # `codec.flaw` returns an error message if the value cannot be encoded.
-            if shape is UNTYPED and not self.codec.flaw(value, label):
-                return value
+        This accepts more than `pack`, because a default is part of a key without being sent.
+        """
+        write = self._writer(converted=[])
+
+        def write_leniently(label: str, shape: Shape, value: object) -> Any:
             try:
-                data = call_shape.write(label, shape, value)
-            except Mismatch as mismatch:
-                raise TypeError(f"{self._title}: argument {mismatch}{self._hint()}") from None
-            flaw = self.codec.flaw(data, label)
-            if flaw:
-                raise TypeError(f"{self._title}: argument {flaw}")
-            return data
+                return write(label, shape, value)
+            except TypeError:
+                with using_old_conversions():
+                    return write(label, shape, value)
 
+        return self._each(write_leniently, args, kwargs)
+
+    def _each(
+        self, write: Convert, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> CallArguments:
+        call_shape = self._types.shape(self.codec.key_types)
         if current_workflow.get(None) is None:
             return call_shape.each(write, args, kwargs)
         # Inside a workflow, this call is repeated whenever the workflow resumes. Turn off checks
         # such as "the date must be in the future", which could pass now and fail then.
         call_without_time_checks = Reading(checks_time=False)
         return call_without_time_checks(call_shape.each, write, args, kwargs)
+
+    def _writer(self, converted: list[object]) -> Convert:
+        """Returns a function that converts an argument, and appends any new data to `converted`."""
+
+        def write(label: str, shape: Shape, value: object) -> Any:
+            # `codec.flaw` returns an error message if the value cannot be encoded.
+            is_untyped = type(shape) is Unannotated or shape is UNTYPED
+            if is_untyped and not self.codec.flaw(value, label):
+                return value
+            try:
+                data = self._types.shape(self.codec.key_types).write(label, shape, value)
+            except Mismatch as mismatch:
+                raise TypeError(f"{self._title}: argument {mismatch}{self._hint()}") from None
+            if flaw := self.codec.flaw(data, label):
+                raise TypeError(f"{self._title}: argument {flaw}")
+            if data is not value:
+                converted.append(data)
+            return data
+
+        return write
 
     def with_defaults(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
         """Returns the arguments of a valid call, with defaults added for the omitted ones."""
@@ -134,8 +163,9 @@ class Arguments:
             if name in passed or parameter.default is parameter.empty:
                 continue
             # `self.data` is called only as a check. It raises TypeError for a default that cannot
-            # be serialized, and that default is then skipped.
-            with contextlib.suppress(TypeError):
+            # be serialized, and that default is then skipped. The old conversions decide, because
+            # unique keys must not change.
+            with contextlib.suppress(TypeError), using_old_conversions():
                 if parameter.kind in _KEYWORD_KINDS:
                     self.data((), {name: parameter.default})
                     kwargs[name] = parameter.default
@@ -164,36 +194,15 @@ class Arguments:
         """
         try:
             # Encode and decode the data, as happens on the way to a worker.
-            call = self.codec.decode(self.codec.encode([args, kwargs]))
-            return self._types.shape(self.codec.key_types).read(*call)
+            body = {"args": args, "kwargs": kwargs}
+            call = self.codec.decode_noted(self.codec.encode_payload(body))
+            return self._types.shape(self.codec.key_types).read_noted(**call)
         except Exception:  # noqa: BLE001 - a user's class may raise any exception
             return list(args), dict(kwargs)
 
     def _positional_parameters(self) -> list[Parameter]:
         kinds = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         return [parameter for parameter in self.parameters.values() if parameter.kind in kinds]
-
-    def _warn_of_shifted_arguments(self, args: Sequence[object]) -> None:
-        """Warns about values that may lose their type because of a decorator.
-
-        A decorator that inserts an argument shifts the caller's values to later parameters. A value
-        is then serialized without the annotation of the parameter that really receives it.
-        """
-        parameters = self._positional_parameters()
-        call_shape = self._types.shape(self.codec.key_types)
-        if len(args) >= len(parameters):
-            return  # The caller has filled every position, so the decorator cannot insert one.
-        for index, value in enumerate(args):
-            if parameters[index].annotation is not Parameter.empty:
-                continue
-            # The codec cannot encode this value as it is, and a later parameter has an annotation
-            # that converts values. So the value may be meant for that later parameter.
-            if call_shape.converts_later(index) and self.codec.flaw(value, ""):
-                name = parameters[index].name
-                self.warn_once(
-                    name,
-                    f"argument {name} is {kind_of(value)}, but has no annotation{self._hint()}",
-                )
 
     def are_arguments_unambiguous(
         self,
@@ -296,7 +305,7 @@ class Arguments:
 
     def result(self, data: bytes) -> Any:
         """Decodes a stored result into the function's return value."""
-        return data if self.raw else self.result_of(self.codec.decode_result(data))
+        return data if self.raw else read_result(data, self.codec, self._types)
 
     def result_of(self, data: object) -> Any:
         """Converts a result from plain data to the function's return type."""
@@ -324,7 +333,8 @@ class Arguments:
 
 def read_result(data: bytes, codec: Codec, types: Types) -> Any:
     """Decodes a stored result, and converts it to the return type in `types`."""
-    return types.shape(codec.key_types).read_result(codec.decode_result(data))
+    call_shape = types.shape(codec.key_types)
+    return call_shape.read_result(codec.decode_result(data), has_notes=codec.has_notes(data))
 
 
 class HasPlaceholders(TypeError):

@@ -34,10 +34,11 @@ from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
 from taskq.text.error_text import parts_failed_text
 from taskq.text.wait_notes import graph_note
 from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of
-from taskq.typed.misfits import is_marked, unmarked
+from taskq.typed.misfits import MARK, NEEDS_ANNOTATION, SILENT_FLAGS, is_marked, unmarked
 from taskq.typed.scalars import Base64
-from taskq.typed.shape import Mismatch
+from taskq.typed.shape import Mismatch, Shape, old_conversions, whole
 from taskq.typed.signature import CallArguments, Types
+from taskq.typed.unannotated import Unannotated
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.children import error_of, start
 from taskq.workflows.plan import OUTLINE_KIND, OUTLINE_STEP, GraphPlan, Planned, filled, reading
@@ -251,13 +252,19 @@ class _Progress:
         """Builds the task to submit for a part whose dependencies have completed."""
         body = part.body
         if part.has_placeholders:
+            receivers = self._unannotated_receivers(part)
             body = self._with_results(
-                body, lambda other: self._result_as_argument(other, part.codec)
+                body,
+                lambda other: self._result_as_argument(
+                    other, part.codec, receivers.get(other.step)
+                ),
             )
         payload = body
         # Encode the body, unless the task takes raw bytes or the plan holds it already encoded.
         if part.codec is not None and not isinstance(part.body, bytes):
-            payload = _encoded(body, part.codec, "payload", is_plain=not part.has_placeholders)
+            if part.has_placeholders:
+                _check(body, part.codec, "payload")
+            payload = part.codec.encode_payload(body)
         spec: TaskSpec = TaskSpec(name=part.name, queue=part.queue, payload=payload, **part.options)
         # A graph that Python code has built marks the parts that it submits by name. A graph that
         # was itself submitted by name, as over REST, has only such parts.
@@ -274,6 +281,27 @@ class _Progress:
         if part.has_placeholders:
             spec.command()  # Validate again, because the results may have made the task too large.
         return spec
+
+    def _unannotated_receivers(self, part: Planned) -> dict[str, Shape]:
+        """Finds the results that a part takes in parameters without an annotation.
+
+        Returns the shape of such a parameter, by the step name of the part that has the result.
+        """
+        receivers: dict[str, Shape] = {}
+        task = find_task(app_of(self._run), part.name)
+        if task is None or part.codec is None or old_conversions.get():
+            return receivers
+
+        def record(_name: str, shape: Shape, data: object) -> None:
+            receiver = shape.member() or shape
+            if isinstance(receiver, Unannotated):
+                filled(
+                    data, lambda index: receivers.setdefault(self._plan.parts[index].step, receiver)
+                )
+
+        if isinstance(part.body, dict):
+            task.rules.types.shape(part.codec.key_types).each(record, *_call_in(part.body))
+        return receivers
 
     def _key(self) -> Key:
         """Returns the key with which to encrypt parts."""
@@ -317,11 +345,14 @@ class _Progress:
         # The result is raw bytes, which JSON can hold only as Base64.
         return _BASE64.write(value) if codec is JSON else value
 
-    def _result_as_argument(self, part: Planned, codec: Codec | None) -> object:
+    def _result_as_argument(
+        self, part: Planned, codec: Codec | None, receiver: Shape | None
+    ) -> object:
         """Returns the result of a part as an argument for another part, which uses `codec`.
 
         Codecs represent bytes and dict keys differently. If the two parts use different codecs, the
-        result is therefore converted through its return annotation.
+        result is therefore converted through its return annotation. So is a result for a parameter
+        without an annotation, whose shape is `receiver`.
 
         A result is *marked* if it did not match its annotation when it was stored. Such a result is
         checked again, and raises ValueError if it still does not match.
@@ -329,11 +360,13 @@ class _Progress:
         data = self._result_data(part, codec)
         if part.codec is None:
             return data  # A raw result has no annotation.
-        if part.codec is codec and not is_marked(data):
+        if part.codec is codec and receiver is None and not is_marked(data):
             return data  # There is nothing to convert or to check.
         task = find_task(app_of(self._run), part.name)
         if task is None or is_raw(task.function):
             # There is no return annotation with which to check or convert the result.
+            if is_marked(data) and old_conversions.get() and data[2] in SILENT_FLAGS:
+                return data[1]
             if is_marked(data):
                 advice = f"correct that, and redrive from {part.step!r}"
                 raise ValueError(f"the result of {part.name} does not fit its annotation; {advice}")
@@ -346,6 +379,8 @@ class _Progress:
         value = shape.read_result(data)
         if not codec:  # The receiving part takes raw bytes.
             return value
+        if receiver is not None and shape.result.converts:
+            return _without_annotation(value, receiver, codec, part.name)
         try:
             return task.rules.types.shape(codec.key_types).result.write(value)
         except Mismatch:
@@ -376,11 +411,30 @@ class _Progress:
             raise PayloadError(f"The part {name!r} cannot be submitted: {problem}")
         try:
             result = self._with_results(
-                self._plan.result, lambda part: self._result_data(part, codec)
+                self._plan.result, lambda part: self._part_of_result(part, codec)
             )
-            return _encoded(result, codec, "its result")
+            _check(result, codec, "its result")
+            return codec.encode_result(result)
         except ValueError as error:
             raise PayloadError(f"The graph cannot end: {error}") from None
+
+    def _part_of_result(self, part: Planned, codec: Codec) -> Any:
+        """Returns a part's result for the graph's own, marked if its notes would be lost."""
+        data = self._result_data(part, codec)
+        loses_notes = codec is not part.codec and codec.result_flaw(data, "")
+        return [MARK, data, NEEDS_ANNOTATION] if loses_notes else data
+
+
+def _without_annotation(value: object, receiver: Shape, codec: Codec, name: str) -> Any:
+    """Converts the result of the task `name` for a parameter without an annotation."""
+    title = f"the result of {name}"
+    try:
+        data = whole(title, receiver.write, value)
+    except Mismatch as error:
+        raise ValueError(f"{error}; annotate the parameter that takes it, and redrive") from None
+    if flaw := codec.flaw(data, title):
+        raise ValueError(f"{flaw}; annotate the parameter that takes it, and redrive")
+    return data
 
 
 def _call_in(body: object) -> CallArguments:
@@ -390,10 +444,7 @@ def _call_in(body: object) -> CallArguments:
     return [body], {}
 
 
-def _encoded(data: object, codec: Codec, title: str, *, is_plain: bool = False) -> bytes:
-    """Encodes data, or raises ValueError. `is_plain` skips the check for unsupported values."""
-    if not is_plain:
-        flaw = codec.flaw(data, title)
-        if flaw:
-            raise ValueError(flaw)
-    return codec.encode(data)
+def _check(data: object, codec: Codec, title: str) -> None:
+    """Raises ValueError if the codec cannot encode the data."""
+    if flaw := codec.flaw(data, title):
+        raise ValueError(flaw)

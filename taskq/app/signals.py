@@ -97,7 +97,7 @@ class Signal[Sent = Any, Reply = Any]:
     @overload
     def __init__(self, name: str, type: object = ..., *, answer: object = ...) -> None: ...
 
-    def __init__(self, name: str, type: object = Any, *, answer: object = UNSET) -> None:
+    def __init__(self, name: str, type: object = UNSET, *, answer: object = UNSET) -> None:
         check_text(name, "name")
         if SEPARATOR in name:
             raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
@@ -522,7 +522,7 @@ class DeclaredType:
 
     def __init__(self, title: str, annotation: object) -> None:
         self._title = title
-        self.annotation = annotation
+        self.annotation = object if annotation is UNSET else annotation
         self._schema: Schema | None = None
 
     @property

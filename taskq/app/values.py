@@ -19,6 +19,7 @@ from taskq.functions.output import TEXT_SIZE_MAX
 from taskq.messages import sealed
 from taskq.messages.output import ReadValues, ValuePage
 from taskq.results import FINAL_STATES
+from taskq.workflows.runs.records.values import UNSET
 from taskq.workflows.runs.run import running_step, running_workflow
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class Value[Sent = Any]:
     @overload
     def __init__(self, name: str, type: object = ...) -> None: ...
 
-    def __init__(self, name: str, type: object = Any) -> None:
+    def __init__(self, name: str, type: object = UNSET) -> None:
         check_text(name, "name")
         self.name = name
         # The first argument is the prefix of errors such as "value stage: it has 9,000,000 bytes".

@@ -2,7 +2,7 @@
 
 Plain data is what JSON or msgpack can encode: None, numbers, strings, lists and so on. It contains
 no type names, so a payload can only create objects of the classes that the function's annotations
-name. This package does not depend on tasks.
+name, and of a few standard ones such as `date`. This package does not depend on tasks.
 
 A "shape" is the converter for one annotation. The main modules are:
 
@@ -12,7 +12,8 @@ A "shape" is the converter for one annotation. The main modules are:
 - `decorators`: finds the real signature of a decorated function.
 - `scalars`, `containers`, `records`: shapes for single values, collections and dataclasses.
 - `models`: shapes for pydantic and msgspec classes.
-- `untyped`: shapes for values without a usable annotation.
+- `untyped`, `unannotated`: shapes for `Any`, and for values without a usable annotation.
+- `notes`, `zones`: carry a value's kind and time zone beside its text.
 - `lazy_text`: treats Django's lazy text as a string.
 - `difference`: checks that a value would arrive unchanged.
 - `misfits`: handles results that do not match their annotation.

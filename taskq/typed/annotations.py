@@ -19,7 +19,8 @@ from taskq.typed.models import model_shape
 from taskq.typed.records import Dataclass, KeyedDict, NamedRow, RecordShape
 from taskq.typed.scalars import Base64, Derived, Enumeration, LiteralShape, Plain, Scalar, textual
 from taskq.typed.shape import Shape
-from taskq.typed.untyped import UNTYPED, Unresolved, Untyped
+from taskq.typed.unannotated import Unannotated, Unresolved
+from taskq.typed.untyped import FROZEN_DICTS, UNTYPED, Untyped
 
 # Maps an annotated collection class to the concrete class that the function receives.
 _COLLECTIONS: dict[type, type] = {
@@ -43,6 +44,7 @@ _MAPPINGS: dict[type, type] = {
     abc.Mapping: dict,
     abc.MutableMapping: dict,
     defaultdict: dict,
+    **{kind: kind for kind in FROZEN_DICTS},
 }
 # These qualifiers wrap a type without affecting its conversion. They are matched by name, because
 # `typing_extensions` defines its own versions of some of them.
@@ -78,22 +80,23 @@ class Shapes:
 
     def __init__(self, key_types: tuple[type, ...]) -> None:
         self._key_types = key_types
+        self.unannotated = Unannotated(key_types)
         # Caches the shapes of classes and type aliases. The key is the class or alias, followed by
         # the shapes of its type arguments. A shape is cached before it is complete, so that a
         # recursive type can refer to itself.
         self._named: dict[tuple[Any, ...], Shape] = {}
 
     def of(self, annotation: object, variables: _Variables | None = None) -> Shape:
-        """Returns the shape for an evaluated annotation, or `UNTYPED` if it is not supported."""
+        """Returns the shape for an evaluated annotation, or `unannotated` if it is unsupported."""
         variables = variables or {}
-        if isinstance(annotation, Shape):
-            return annotation
+        if annotation is Any:
+            return UNTYPED
+        if isinstance(annotation, Unresolved):
+            return Unresolved(annotation.reason, self._key_types)
         if isinstance(annotation, typing.TypeVar):
             if annotation in variables:
                 return variables[annotation]
-            if annotation.__constraints__:
-                return self._union(annotation.__constraints__, {})
-            return self._union((annotation.__bound__ or Any,), {})
+            return self._union(annotation.__constraints__ or (annotation.__bound__ or object,), {})
         if hasattr(annotation, "__supertype__"):  # NewType
             return self.of(evaluate(annotation.__supertype__, _names_of(annotation)))
         kind = get_origin(annotation) or annotation
@@ -111,7 +114,7 @@ class Shapes:
         if type(kind).__name__ == "TypeAliasType":
             return self._alias(kind, members)
         if not isinstance(kind, type):
-            return UNTYPED
+            return self.unannotated
         if shape_class := model_shape(kind):
             return shape_class(kind, annotation)
         return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
@@ -121,11 +124,13 @@ class Shapes:
         members: list[Shape] = []
         for alternative in alternatives:
             # Skip exception classes. A function that processes a batch may return an exception to
-            # fail one item, but that exception is not serialized as a value.
-            if alternative is not NoneType and not _is_exception(alternative):
+            # fail one item, but that exception is not serialized as a value. Neither is a sentinel,
+            # which stands for an omitted argument.
+            is_sentinel = type(alternative).__name__.lower() == "sentinel"
+            if alternative is not NoneType and not (_is_exception(alternative) or is_sentinel):
                 members.append(self.of(alternative, variables))
         if not members:
-            members = [UNTYPED]
+            members = [self.unannotated]
         shape = members[0] if len(members) == 1 else UnionShape(members)
         return Nullable(shape) if NoneType in alternatives else shape
 
@@ -148,8 +153,8 @@ class Shapes:
 
     def _container(self, kind: type, members: list[Shape]) -> Shape | None:
         """Returns the shape for a collection or mapping class, or None for any other class."""
-        first = members[0] if members else UNTYPED
-        second = members[1] if len(members) > 1 else UNTYPED
+        first = members[0] if members else self.unannotated
+        second = members[1] if len(members) > 1 else self.unannotated
         # A tuple has a fixed length only if it names several types. `tuple[int]` is treated as
         # `tuple[int, ...]`, which is what users often mean.
         if kind is tuple and len(members) > 1:
@@ -179,13 +184,13 @@ class Shapes:
         return self._named[key]
 
     def _record(self, kind: type, members: list[Shape]) -> Shape:
-        """Returns the shape for a class with named fields, or `UNTYPED` for any other class."""
+        """Returns the shape for a class with named fields, or else `unannotated`."""
         key = (kind, *members)
         if key in self._named:
             return self._named[key]
         record = _empty_record(kind)
         if record is None:
-            return UNTYPED
+            return self.unannotated
         self._named[key] = record
         variables = dict(zip(getattr(kind, "__parameters__", ()), members, strict=False))
         # Add the type arguments of generic base classes, as in `class Orders(Page[Order])`.
@@ -197,10 +202,12 @@ class Shapes:
         annotations = _fields_of(kind)
         fields = {}
         for name in record.names:
-            shape = self.of(annotations.get(name, Any), variables)
+            shape = self.of(annotations.get(name, object), variables)
             # Treat a field such as `count: int = None` as optional. `...` stands for no default.
             defaults_to_none = getattr(kind, name, ...) is None
             fields[name] = Nullable(shape) if defaults_to_none else shape
+        if isinstance(record, KeyedDict):
+            record.further = self.of(_extra_items_of(kind), variables)
         record.define(fields)
         return record
 
@@ -227,6 +234,19 @@ def _empty_record(kind: Any) -> RecordShape | None:
     if dataclasses.is_dataclass(kind):
         return Dataclass(kind, dataclasses.fields(kind))
     return None
+
+
+def _extra_items_of(kind: Any) -> Any:
+    """Returns the annotation that a TypedDict or one of its bases has for undeclared keys."""
+    annotation = getattr(kind, "__extra_items__", None)
+    # The default is `NoExtraItems`, of which `typing_extensions` has its own version.
+    if annotation is not None and "NoExtraItems" not in repr(annotation):
+        return evaluate(annotation, _names_of(kind))
+    for base in getattr(kind, "__orig_bases__", ()):
+        inherited = _extra_items_of(get_origin(base) or base)
+        if inherited is not object:
+            return inherited
+    return object
 
 
 def _is_exception(kind: Any) -> bool:
@@ -281,5 +301,6 @@ class ByClass(Untyped):
     def _shape_of(self, kind: type) -> Shape:
         if kind not in self._shapes:
             # Each class gets its own builder, so that no other thread can see an incomplete shape.
-            self._shapes[kind] = Shapes(self._key_types).of(kind)
+            shape = Shapes(self._key_types).of(kind)
+            self._shapes[kind] = UNTYPED if isinstance(shape, Unannotated) else shape
         return self._shapes[kind]

@@ -6,6 +6,12 @@
 
 Tuples are decoded as lists. `Codec.flaw` finds unsupported values, so that callers can reject them
 with a precise error. Without that check, `json` would silently turn the key 1 into "1".
+
+The notes on a value (see `notes.py`) are stored where an ordinary parser skips them:
+
+- In JSON, they follow the document as whitespace.
+- In msgpack, only a payload has such a place. Its first key appears twice, and the notes are the
+  first value, which the second replaces.
 """
 
 import json
@@ -16,9 +22,17 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from taskq.typed.misfits import MARK, is_marked
+from taskq.typed import notes
+from taskq.typed.misfits import (
+    HAS_STAND_INS,
+    IS_INCOMPLETE,
+    MARK,
+    NEEDS_ANNOTATION,
+    SILENT_FLAGS,
+    is_marked,
+)
 from taskq.typed.placeholder import Placeholder
-from taskq.typed.shape import Mismatch, is_secret
+from taskq.typed.shape import Mismatch, is_secret, old_conversions
 from taskq.typed.untyped import UNTYPED
 
 CONTENT_TYPE_HEADER = "content-type"
@@ -30,15 +44,31 @@ DEPTH_MAX = 100
 # Python refuses to convert an integer of more than 4,300 digits to or from a string. This many bits
 # are about 4,200 digits.
 INT_BITS_MAX = 14_000
+# Every codec supports the integers below this size.
+_INT_SAFE = 1 << 63
 # An unknown codec name is quoted in the error only up to this length. A longer text may be an
 # encryption key that was passed by mistake.
 _NAME_LENGTH_MAX = 20
 # A result that does not match its return annotation may be "marked": it is wrapped in the list
-# `[MARK, data, flags]`, where `flags` is 0 to 3 (see `misfits.py`). In JSON, that list is written
-# as just `data`, followed by the whitespace `_JSON_MARKS[flags]`. So an ordinary JSON parser sees
-# only the data.
-_JSON_MARKS = (b"\t \t  ", b"\t \t \t", b"\t \t\t ", b"\t \t\t\t")
+# `[MARK, data, flags]` (see `misfits.py`). In JSON, that list is written as just `data`, followed
+# by the whitespace `_JSON_MARKS[flags]`. So an ordinary JSON parser sees only the data.
+_JSON_MARKS = {
+    0: b"\t \t  ",
+    1: b"\t \t \t",
+    2: b"\t \t\t ",
+    3: b"\t \t\t\t",
+    NEEDS_ANNOTATION: b"\t\t   ",
+    IS_INCOMPLETE: b"\t\t  \t",
+    HAS_STAND_INS: b"\t\t \t ",
+}
+_JSON_FLAGS = {mark: flags for flags, mark in _JSON_MARKS.items()}
 _JSON_MARK_SIZE = len(_JSON_MARKS[0])
+# The notes of a JSON document have a space for each 0 bit and a tab for each 1, and this ending.
+_JSON_NOTES_END = b" \t  \t\t\t\t\t\t"
+_BITS_TO_WHITESPACE = bytes.maketrans(b"01", b" \t")
+_WHITESPACE_TO_BITS = bytes.maketrans(b" \t", b"01")
+# The first key of a msgpack payload with notes, and the type "bin 32" of their value.
+_MSGPACK_NOTES_STARTS = (b"\xa4args\xc6", b"\xa6kwargs\xc6")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,21 +84,70 @@ class Codec:
     # Raises ValueError for invalid bytes.
     decode: Callable[[bytes], Any]
 
+    def encode_payload(self, body: Any) -> bytes:
+        """Encodes a payload. It keeps its notes if it is JSON, or a dict of `args` and `kwargs`."""
+        packed = self.encode(body)
+        if self is JSON:
+            return _with_json_notes(packed, body)
+        is_call = isinstance(body, dict) and body.keys() <= {"args", "kwargs"}
+        if not (is_call and _needs_notes(body)):
+            return packed
+        packed_notes = notes.pack(body)
+        key = self.encode(next(iter(body)))
+        entry = key + b"\xc6" + len(packed_notes).to_bytes(4) + packed_notes
+        # The first byte of a small map counts its entries.
+        return bytes([packed[0] + 1]) + entry + packed[1:]
+
     def encode_result(self, data: Any) -> bytes:
-        """Encodes the output of `CallShape.write_result`, which may be marked."""
+        """Encodes a result or another single value, with its mark or its notes.
+
+        msgpack drops the notes. `result_flaw` tells whether more than a time zone would be lost.
+        """
+        if self is not JSON:
+            return self.encode(data)
         # The identity check distinguishes a real mark from an equal string that a task returned.
-        if self is JSON and is_marked(data) and data[0] is MARK:
+        if is_marked(data) and data[0] is MARK:
             _, result, flags = data
             return self.encode(result) + _JSON_MARKS[flags]
-        return self.encode(data)
+        return _with_json_notes(self.encode(data), data)
+
+    def has_notes(self, packed: bytes) -> bool:
+        """Returns whether encoded data has notes that its reader should apply."""
+        if self is JSON:
+            is_noted = packed.endswith(_JSON_NOTES_END)
+        else:
+            is_noted = packed.startswith(_MSGPACK_NOTES_STARTS, 1) and packed[0] in (0x82, 0x83)
+        return is_noted and not old_conversions.get()
+
+    def decode_noted(self, packed: bytes) -> Any:
+        """Decodes data together with its notes. Raises ValueError for invalid bytes."""
+        data = self.decode(packed)
+        if not self.has_notes(packed):
+            return data
+        if self is JSON:
+            whitespace = packed[len(packed.rstrip(b" \t")) : -len(_JSON_NOTES_END)]
+            number = int(whitespace.translate(_WHITESPACE_TO_BITS), 2)
+            return notes.attach(data, number.to_bytes((len(whitespace) + 7) // 8))
+        start = packed.index(b"\xc6") + 5
+        size = int.from_bytes(packed[start - 4 : start])
+        return notes.attach(data, packed[start : start + size])
 
     def decode_result(self, packed: bytes) -> Any:
-        """Decodes a result and restores its mark, for callers that apply the return annotation."""
-        data = self.decode(packed)
-        suffix = packed[-_JSON_MARK_SIZE:]
-        if self is JSON and suffix in _JSON_MARKS:
-            return [MARK, data, _JSON_MARKS.index(suffix)]
-        return data
+        """Decodes a result with its mark or notes, for callers that apply the return annotation."""
+        if self is not JSON:
+            return _unpack_msgpack(packed)
+        data = self.decode_noted(packed)
+        flags = _JSON_FLAGS.get(packed[-_JSON_MARK_SIZE:])
+        return data if flags is None else [MARK, data, flags]
+
+    def result_flaw(self, data: object, where: str) -> str:
+        """Does the same as `flaw` for the data that is passed to `encode_result`."""
+        flaw = self.flaw(data, where)
+        if flaw or self is JSON or not _needs_notes(data):
+            return flaw
+        if any(note.kind for note in notes.positions_of_notes(data)):
+            return f"{where} has a date, decimal or key that needs an annotation with msgpack"
+        return ""
 
     def flaw(self, value: object, where: str) -> str:
         """Describes the first part of `value` that cannot be encoded. Returns "" if all is valid.
@@ -104,6 +183,19 @@ def _read_json(data: bytes) -> Any:
     return json.loads(data)
 
 
+def _needs_notes(data: object) -> bool:
+    return notes.has_notes(data) and not old_conversions.get()
+
+
+def _with_json_notes(packed: bytes, data: object) -> bytes:
+    """Appends the notes of `data`, if it has any, to its JSON."""
+    if not _needs_notes(data):
+        return packed
+    # The notes are a msgpack array, whose first bit is 1. So no leading zeros are lost.
+    bits = f"{int.from_bytes(notes.pack(data)):b}".encode()
+    return packed + bits.translate(_BITS_TO_WHITESPACE) + _JSON_NOTES_END
+
+
 def _write_msgpack(value: object) -> bytes:
     try:
         packed: bytes = msgpack.packb(value)
@@ -112,7 +204,14 @@ def _write_msgpack(value: object) -> bytes:
     return packed
 
 
-def _read_msgpack(data: bytes) -> Any:
+def _read_msgpack(packed: bytes) -> Any:
+    """Decodes msgpack without the marks that concern only the readers of `decode_result`."""
+    data = _unpack_msgpack(packed)
+    is_silently_marked = type(data) is list and is_marked(data) and data[2] in SILENT_FLAGS
+    return data[1] if is_silently_marked else data
+
+
+def _unpack_msgpack(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, strict_map_key=False)
     except msgpack.UnpackException as error:
@@ -177,6 +276,8 @@ def _find_flaw(codec: Codec, value: object, depth: int) -> _Flaw | None:
     """Returns the first flaw in a value that is nested `depth` levels deep, or None."""
     if value is None or value is True or value is False:
         return None
+    if type(value) is int and -_INT_SAFE < value < _INT_SAFE:
+        return None
     if isinstance(value, str):
         is_valid = value.isascii() or _is_unicode(value)
         return None if is_valid else _Flaw("contains a lone surrogate")
@@ -213,17 +314,26 @@ def _flaw_of_container(
 ) -> _Flaw | None:
     if not isinstance(value, dict):
         for index, member in enumerate(value):
+            if type(member) is str and member.isascii():
+                continue
             if flaw := _find_flaw(codec, member, depth):
                 return _Flaw(flaw.problem, path=f"[{index}]{flaw.path}")
         return None
     for key, member in value.items():
-        if not isinstance(key, codec.key_types) or isinstance(key, bool):
-            kind = type(key).__name__
-            return _Flaw(f"has the key {_key_text(key)} ({kind}), which {codec.name} cannot carry")
-        if flaw := _find_flaw(codec, key, depth):
-            return _Flaw(f"has the key {_key_text(key)}, which {flaw.problem}")
+        is_ascii_key = type(key) is str and key.isascii()
+        if not is_ascii_key and (flaw := _flaw_of_key(codec, key)):
+            return flaw
         if flaw := _find_flaw(codec, member, depth):
             return _Flaw(flaw.problem, path=f"[{_key_text(key)}]{flaw.path}")
+    return None
+
+
+def _flaw_of_key(codec: Codec, key: object) -> _Flaw | None:
+    if not isinstance(key, codec.key_types) or isinstance(key, bool):
+        kind = type(key).__name__
+        return _Flaw(f"has the key {_key_text(key)} ({kind}), which {codec.name} cannot carry")
+    if flaw := _find_flaw(codec, key, depth=0):
+        return _Flaw(f"has the key {_key_text(key)}, which {flaw.problem}")
     return None
 
 

@@ -20,12 +20,29 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesVi
 from typing import Any
 
 from taskq.primitives.exact import exact
-from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
+from taskq.typed.difference import (
+    OMISSIONS,
+    PLAIN,
+    Change,
+    Difference,
+    differences,
+    field_names,
+    is_flattened,
+)
 from taskq.typed.lazy_text import evaluated
 from taskq.typed.reading import current
 from taskq.typed.schemas import Definitions, JsonSchema, any_of
-from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, convert_part, kind_of
-from taskq.typed.untyped import Untyped
+from taskq.typed.shape import (
+    Changed,
+    ClassShape,
+    Mismatch,
+    Shape,
+    convert_part,
+    kind_of,
+    old_conversions,
+)
+from taskq.typed.unannotated import revived, with_kind
+from taskq.typed.untyped import SCALARS, Untyped
 
 # The classes that are accepted for any collection annotation.
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
@@ -37,6 +54,7 @@ class CollectionShape(ClassShape):
     def __init__(self, kind: type, member: Shape) -> None:
         super().__init__(kind)
         self.converts = kind is not list or member.converts
+        self.asks_for_plain = member.asks_for_plain
         self._member = member
 
     def owns(self, value: object) -> bool:
@@ -82,6 +100,7 @@ class TupleShape(Shape):
     title = "tuple"
 
     def __init__(self, members: Sequence[Shape]) -> None:
+        self.asks_for_plain = any(member.asks_for_plain for member in members)
         self._members = members
 
     def owns(self, value: object) -> bool:
@@ -122,7 +141,9 @@ class DictShape(Shape):
         # Whether keys are written without conversion.
         self._keeps_keys = isinstance(key, Untyped) or key.title in native_names
         self.converts = kind is not dict or member.converts or not self._keeps_keys
+        self.asks_for_plain = member.asks_for_plain
         self._kind = kind
+        self._keeps_scalars = isinstance(member, Untyped)
         self._key = key
         self._member = member
         self._key_types = key_types
@@ -151,13 +172,18 @@ class DictShape(Shape):
         for key, member in mapping.items():
             # The first argument is inserted into any error: "prices has a key that is a str".
             new_key = convert_part(" has a key that", convert_key, key)
-            converted[new_key] = convert_part(f"[{key!r:.60}]", convert_member, member)
+            if self._keeps_scalars and type(member) in SCALARS:
+                converted[new_key] = member
+            else:
+                converted[new_key] = convert_part(f"[{key!r:.60}]", convert_member, member)
         return converted
 
     def _write_key(self, key: object) -> Any:
         """Returns a key in a form that the codec supports."""
         if self._keeps_keys:
-            return evaluated(key)
+            if type(key) is str:
+                return key
+            return self._key.write_key(key) if isinstance(self._key, Untyped) else evaluated(key)
         try:
             data = self._key.write(key)
         except Mismatch as mismatch:
@@ -199,6 +225,7 @@ class Nullable(Shape):
     def __init__(self, shape: Shape) -> None:
         self.title = f"{shape.title} or None"
         self.converts = shape.converts
+        self.asks_for_plain = shape.asks_for_plain
         self._shape = shape
 
     def owns(self, value: object) -> bool:
@@ -226,13 +253,14 @@ class UnionShape(Shape):
     The data does not record which member of the union wrote it, so the first member that accepts
     the data reads it. `write` therefore rejects a value that would be read as a different class.
 
-    A simple value may still arrive as its plain data. For example, a UUID passed for `UUID | str`
-    arrives as a string, which the annotation allows.
+    A date or decimal that would be read as a string gets a note (see `unannotated.py`). A UUID
+    passed for `UUID | str` arrives as a string, which the annotation allows.
     """
 
     def __init__(self, members: Sequence[Shape]) -> None:
         self.title = " or ".join(member.title for member in members)
         self.converts = any(member.converts for member in members)
+        self.asks_for_plain = any(member.asks_for_plain for member in members)
         # Members that leave the data unchanged are tried first. `date` is next, because
         # `datetime` would also accept the string of a date.
         self._members = sorted(members, key=lambda shape: (shape.converts, shape.title != "date"))
@@ -290,6 +318,20 @@ class UnionShape(Shape):
         data, confusion = inexact[0]
         if confusion:
             raise confusion._replace(change=Change.CLASS).error()
+        return data if old_conversions.get() else self._unflattened(value, data)
+
+    def _unflattened(self, value: object, data: Any) -> Any:
+        """Returns data from which no number, date or enum arrives as text, or raises Changed."""
+        if self.asks_for_plain:
+            return data
+        if self.owns(value) and isinstance(self.read(data), str):
+            data = with_kind(value) or data
+        for difference in filter(is_flattened, differences(value, self.read(revived(data)))):
+            raise Changed(
+                f"is {kind_of(difference.sent)}, but would arrive as {kind_of(difference.arrived)}",
+                "annotate only its own class, or convert it yourself",
+                difference.place,
+            )
         return data
 
     def read(self, data: Any) -> Any:
@@ -325,7 +367,7 @@ def _is_confusion(difference: Difference) -> bool:
     """Returns whether a difference means that the wrong member of a union has read the data."""
     sent = difference.sent
     arrived = difference.arrived
-    if difference.change is Change.LEFT_OUT or type(sent) is type(arrived):
+    if difference.change in OMISSIONS or type(sent) is type(arrived):
         return False
     # Bytes and objects with fields must keep their class. Other values may become plain data.
     must_keep_class = isinstance(sent, bytes | bytearray) or field_names(sent) is not None

@@ -13,6 +13,7 @@ If the wrapper forwards an argument or the result unchanged, the inner function'
 to that value. Otherwise, the wrapper's own annotation applies.
 
 If the source is inconclusive, the inner signature is used, and `Callee.doubt` names the decorator.
+A wrapper that has neither source nor `functools.wraps` may not hide annotations that matter.
 """
 
 import ast
@@ -24,7 +25,7 @@ from inspect import Parameter, Signature
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, TypeVar, get_origin
 
-from taskq.typed.annotations import evaluate
+from taskq.typed.annotations import Shapes, evaluate
 from taskq.typed.declarations import declared_signature
 from taskq.typed.shape import Shape
 
@@ -79,6 +80,27 @@ def callee_of(function: Function, outer_ids: tuple[int, ...] = ()) -> Callee:
             return Callee(wrapper.own_signature())
         signature = wrapper.with_return_annotation(inner, inner_callee.signature)
         return Callee(signature, doubt=inner_callee.doubt or wrapper.title)
+
+
+def check_wrappers(function: Function) -> None:
+    """Raises TypeError if only a wrapper's missing source could tell which annotations apply."""
+    last = innermost(function)
+    wrapper = _Wrapper(last)
+    if wrapper.has_source or not wrapper.known:
+        return
+    kinds = {parameter.kind for parameter in declared_signature(last).parameters.values()}
+    if not kinds.issuperset(_VARIADIC):
+        return
+    for hidden in filter(inspect.isfunction, wrapper.known.values()):
+        shapes = Shapes(key_types=(str,))
+        signature = declared_signature(hidden)
+        annotations = [parameter.annotation for parameter in signature.parameters.values()]
+        annotations.append(signature.return_annotation)
+        if any(shapes.of(evaluate(each, hidden.__globals__)).converts for each in annotations):
+            raise TypeError(
+                f"the decorator {wrapper.title} hides the annotations of {hidden.__qualname__}, "
+                "and its source is not available; use functools.wraps in that decorator"
+            )
 
 
 def layers(
@@ -166,6 +188,7 @@ class _Wrapper:
         code = getattr(body, "__code__", None)
         # The syntax tree of the wrapper, or None if its source is unavailable.
         self._tree = _tree_of(code, code.co_filename) if code else None
+        self.has_source = self._tree is not None
         self._globals = getattr(body, "__globals__", {})
         # Whether `functools.wraps` was applied.
         self._has_wraps = hasattr(function, "__wrapped__")

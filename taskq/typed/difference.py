@@ -1,7 +1,7 @@
 """Checks whether a value survives serialization unchanged.
 
 The sender serializes a value and reads it back, to see what would arrive at the receiver.
-`differences` compares the two values. `judge` then accepts, warns about or rejects each difference.
+`differences` compares the two values. `judge` then accepts or rejects each difference.
 
 Comparing with `==` would not be enough. It does not say where the values differ. It is false for
 NaN and for classes without `__eq__`, and it is true for named tuples of different classes.
@@ -11,14 +11,15 @@ import dataclasses
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
-from datetime import date, datetime
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, auto
+from numbers import Number
 from pathlib import PurePath
-from typing import Any, NamedTuple, get_args
+from typing import Any, NamedTuple, get_args, get_origin
 
 from taskq.primitives.exact import exact
-from taskq.typed.shape import Changed, kind_of, log
+from taskq.typed.shape import Changed, kind_of, log, old_conversions
 from taskq.warning import warn_once
 
 # The types of decoded JSON data.
@@ -35,11 +36,17 @@ class Change(Enum):
     """The ways in which serialization can change a part of a value."""
 
     FORM = auto()  # Only the type changes: a date becomes a string, or a tuple becomes a list.
+    FLATTENED = auto()  # As FORM, for a number, date or enum in a field that should have kept it.
     LEFT_OUT = auto()  # The class does not serialize this field.
+    REMADE = auto()  # The same, for a field whose value every instance makes for itself.
     ORDER = auto()  # A list is reordered, for example by a validator that calls `list(set(...))`.
     DEFAULT = auto()  # A model's default changes, because only the receiver validates it.
     VALUE = auto()  # The content changes.
     CLASS = auto()  # An object or an Enum member arrives as an instance of another class.
+
+
+OMISSIONS = (Change.LEFT_OUT, Change.REMADE)
+_FORMS = (Change.FORM, Change.FLATTENED)
 
 
 class Difference(NamedTuple):
@@ -57,28 +64,35 @@ class Difference(NamedTuple):
         """Returns the error that rejects a value because of this difference."""
         problem = "would arrive with another value"
         remedy = "a validator or __post_init__ must leave a finished value as it is"
-        if self.change is not Change.VALUE:
+        if self.change is Change.LEFT_OUT:
+            problem = "would be left out, because its class does not serialize it"
+            remedy = "send a copy without it, and pass its value or its key separately"
+        elif self.change is not Change.VALUE:
             problem = f"is {kind_of(self.sent)}, but would arrive as {kind_of(self.arrived)}"
             remedy = "annotate its own class; in a union, classes can differ by a Literal field"
         return Changed(problem, remedy, self.place)
 
 
+def is_flattened(difference: Difference) -> bool:
+    """Returns whether a number, date, duration or enum would arrive as other plain data."""
+    is_scalar = isinstance(difference.sent, Number | date | time | timedelta | Enum)
+    return is_scalar and type(difference.arrived) in PLAIN
+
+
 def judge(all_differences: list[Difference], *, is_stable: bool = True) -> None:
-    """Raises Changed if any difference is unacceptable. Otherwise, warns about any lost data.
+    """Raises Changed if any difference is unacceptable. Otherwise, warns about any but `FORM`.
 
     `is_stable` is true if serializing the arrived value produces the same data as the sent value
-    did. It decides what happens to a `Change.VALUE`:
-
-    - If true, the class's own serializer made the change. That is accepted.
-    - If false, a validator changes the value on every read. That is rejected.
+    did. A `Change.VALUE` then comes from the class's own serializer, and otherwise from a validator
+    that changes the value on every read.
     """
     for difference in all_differences:
-        if difference.change is Change.LEFT_OUT:
+        if difference.change in OMISSIONS:
             continue
         change = difference.change
         sent = difference.sent
         arrived = difference.arrived
-        is_secret = hasattr(arrived, "get_secret_value") and change is not Change.FORM
+        is_secret = hasattr(arrived, "get_secret_value") and change not in _FORMS
         # Look for a secret that was replaced by asterisks. For `Change.VALUE`, three asterisks are
         # enough evidence. Other changes require pydantic's full mask.
         mask = "***" if change is Change.VALUE else MASK
@@ -90,10 +104,17 @@ def judge(all_differences: list[Difference], *, is_stable: bool = True) -> None:
             raise Changed(problem, "use None or a finite number", difference.place)
         if change is Change.CLASS or (change is Change.VALUE and not is_stable):
             raise difference.error()
+    if not old_conversions.get():
+        for difference in all_differences:
+            if difference.change in (Change.FLATTENED, Change.LEFT_OUT):
+                raise difference.error()
+            if difference.change is Change.VALUE:
+                remedy = "send a value that its class serializes without loss"
+                raise Changed("would arrive with another value", remedy, difference.place)
     for difference in all_differences:
-        if difference.change is not Change.FORM:
+        if difference.change not in _FORMS:
             kind, name = difference.field or (type(difference.sent), "")
-            effect = "is left out" if difference.change is Change.LEFT_OUT else "changes"
+            effect = "is left out" if difference.change in OMISSIONS else "changes"
             advice = "If the receiver needs its value, pass that separately."
             warn_once(log, f"{kind.__name__}{name} {effect} when it is serialized. {advice}")
 
@@ -133,7 +154,8 @@ def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference
     elif not is_equal(sent, arrived):
         yield Difference(_change_of(sent, arrived), sent, arrived, place)
         for name in _excluded(sent):
-            yield Difference(Change.LEFT_OUT, sent, arrived, place, (type(sent), f".{name}"))
+            # The model is in a field that asks for plain data, so nobody expects all its fields.
+            yield Difference(Change.REMADE, sent, arrived, place, (type(sent), f".{name}"))
 
 
 def _change_of(sent: object, arrived: object) -> Change:
@@ -225,14 +247,39 @@ def _compare_records(
                 or name in loaded_relationships
                 or name in _excluded(sent)
             ):
-                yield difference._replace(change=Change.LEFT_OUT, field=field)
+                is_remade = name not in set_by_sender and _has_generated_default(sent, name)
+                change = Change.REMADE if is_remade else Change.LEFT_OUT
+                yield difference._replace(change=change, place=f"{place}.{name}", field=field)
                 break
             change = difference.change
             if change is Change.VALUE and name not in set_by_sender:
                 change = Change.DEFAULT
             elif name in fields and _loses_annotated_class(difference, fields[name]):
                 change = Change.CLASS
+            elif name in set_by_sender and name in fields and _flattens(difference, fields[name]):
+                change = Change.FLATTENED
             yield difference._replace(change=change, field=difference.field or field)
+
+
+def _has_generated_default(model: object, name: str) -> bool:
+    """Returns whether a pydantic field or private attribute gets a new default in each instance."""
+    declared = {**getattr(model, "__private_attributes__", {}), **_model_fields(model)}
+    return getattr(declared.get(name), "default_factory", None) not in (None, list, dict, set)
+
+
+def _flattens(difference: Difference, field: Any) -> bool:
+    """Returns whether a pydantic field flattens a value, without asking for plain data."""
+    if difference.change is not Change.FORM or difference.field or not is_flattened(difference):
+        return False
+    return _mentions(field.annotation, type(difference.sent)) or _is_incomplete(field.annotation)
+
+
+def _is_incomplete(annotation: object) -> bool:
+    """Returns whether an annotation has a container without the types of its members."""
+    arguments = get_args(annotation)
+    if arguments:
+        return any(map(_is_incomplete, arguments))
+    return (get_origin(annotation) or annotation) in (dict, list, tuple, set, frozenset, Mapping)
 
 
 def _loses_annotated_class(difference: Difference, field: Any) -> bool:

@@ -5,36 +5,63 @@ prompt an operator to run it again.
 
 Readers convert a result with the annotation's shape (its converter, see `shape.py`). If that would
 produce a different value than the function returned, the result is "marked": it is stored as
-`[MARK, data, flags]`. A workflow that reads a marked result stops, rather than continuing with a
-wrong value. The workflow can be run again after the annotation has been corrected.
+`[MARK, data, flags]`. Reading a marked result raises an error, and a workflow stops, rather than
+continuing with a wrong value. The result can be read again once the annotation has been corrected.
 
 A "time constraint" is a pydantic rule that a date must be in the future. Readers may skip time
 constraints, because the date can pass while the result is stored.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import date, datetime
+from pathlib import PurePath
 from types import SimpleNamespace
 from typing import Any
+from uuid import UUID
 from zlib import crc32
 
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
-from taskq.typed.difference import Change, Difference, differences, field_names
-from taskq.typed.reading import Reading
-from taskq.typed.shape import Changed, Mismatch, Shape
+from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
+from taskq.typed.lazy_text import is_lazy_text
+from taskq.typed.reading import Reading, parts_of
+from taskq.typed.shape import Changed, Mismatch, Shape, old_conversions, whole
+from taskq.typed.unannotated import Unannotated
 
 MARK = "taskq:plain"
+_REDRIVE = ", and redrive or read it again"
 # This flag means that the annotation would lose some of the data. If the user changes the
 # annotation so that it preserves all the data, readers ignore the mark.
 IS_LOST = 1
 # This flag means that the annotation produces an approximation: an instance of a base class, or an
-# object with only some of a dict's keys. Readers outside workflows accept the approximation.
+# object with only some of a dict's keys. Only clients of 0.6.0 accept the approximation.
 IS_CLOSE = 2
 # `flags >> _CLASS_SHIFT` is either 0 or a checksum of the name of the result's class. The checksum
 # is stored if the annotation would turn the result of a workflow step into another class.
 _CLASS_SHIFT = 2
+
+# Each of the next three values is the whole `flags` of a result that 0.6.0 would not have marked.
+# The two low flags make that version ignore the mark, and the others lie above any checksum.
+#
+# The annotation is missing, or does not name the result's class.
+NEEDS_ANNOTATION = 1 << 40 | IS_LOST | IS_CLOSE
+# The annotation fits the data, but the data lacks a part of the result or has altered it.
+IS_INCOMPLETE = 2 << 40 | IS_LOST | IS_CLOSE
+# A part of the result has no form as data, and a text such as "<socket>" stands in for it.
+HAS_STAND_INS = 3 << 40 | IS_LOST | IS_CLOSE
+SILENT_FLAGS = (NEEDS_ANNOTATION, IS_INCOMPLETE, HAS_STAND_INS)
+# Stand-ins replace whole parts below this depth, which is well within the codecs' limit.
+_STAND_IN_DEPTH_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class MarkedResult:
+    """A result that was converted and marked earlier, and only has to be stored."""
+
+    data: list[Any]
 
 
 def is_marked(data: object) -> bool:
@@ -56,6 +83,9 @@ def unmarked(shape: Shape, data: object) -> Any:
 
 def _remove_mark(shape: Shape, marked_result: list[Any]) -> Any:
     _, data, flags = marked_result
+    if flags in SILENT_FLAGS:
+        _check_silent_mark(shape, data, flags)
+        return data
     if not shape.converts or _is_corrected(shape, data, flags):
         return data
     problem = "does not fit the return annotation"
@@ -67,7 +97,24 @@ def _remove_mark(shape: Shape, marked_result: list[Any]) -> Any:
             problem = error.problem
             place = error.place
     action = "correct or remove" if _is_correctable(flags) else "remove"
-    raise Changed(problem, f"{action} the annotation, and redrive", place)
+    raise Changed(problem, f"{action} the annotation{_REDRIVE}", place)
+
+
+def _check_silent_mark(shape: Shape, data: object, flags: int) -> None:
+    """Raises Changed unless the annotation has been corrected, or asks for plain data."""
+    if flags == HAS_STAND_INS:
+        problem = "could not be stored whole, because a part of it cannot be serialized"
+        raise Changed(problem, "return plain data such as an id; the worker's log names the part")
+    if old_conversions.get() or (shape.asks_for_plain and not shape.converts):
+        return
+    if flags == IS_INCOMPLETE:
+        problem = "would arrive changed, or without some of its fields"
+        remedy = "the worker's log names the part. To get plain data, annotate the result as Any"
+        raise Changed(problem, remedy + _REDRIVE)
+    if not (shape.converts and _preserves(shape, data)):
+        problem = "would arrive changed, because its return annotation does not name its class"
+        remedy = "annotate the result with its class, or as Any to get plain data"
+        raise Changed(problem, remedy + _REDRIVE)
 
 
 class Anything(ByClass):
@@ -152,6 +199,72 @@ def marked(shape: Shape, value: object, data: object, *, is_exact: bool = False)
         if _is_close(difference) and not is_complete_dict:
             return [MARK, data, flags | IS_CLOSE]
     return data
+
+
+def arrives_changed(shape: Shape, value: object, data: object) -> bool:
+    """Returns whether a reader of unmarked `data` would get something else than `value`."""
+    if type(shape) is Unannotated and _has_arrays(value):
+        return True  # The comparison below takes an array for equal to its list.
+    if shape.member() and hasattr(value, "tolist"):
+        value = value.tolist()  # The annotation asks for a list.
+    try:
+        arrived = shape.read(data) if shape.converts else data
+    except Exception:  # noqa: BLE001 - a class may raise anything
+        arrived = data  # Readers return a scalar that its annotation rejects.
+    return not all(map(_is_allowed, differences(value, arrived)))
+
+
+def _has_arrays(value: object) -> bool:
+    return bool(getattr(value, "ndim", 0)) or any(map(_has_arrays, parts_of(value)))
+
+
+def silently_marked(shape: Shape, data: object) -> list[Any]:
+    """Marks the data of a result that would arrive changed, although `marked` has let it pass."""
+    is_correctable = not (shape.converts and _preserves(shape, data))
+    return [MARK, data, NEEDS_ANNOTATION if is_correctable else IS_INCOMPLETE]
+
+
+def _is_allowed(difference: Difference) -> bool:
+    """Returns whether a change is one that also an argument may undergo."""
+    sent = difference.sent
+    if type(difference.arrived) in PLAIN and type(sent) not in PLAIN:
+        return isinstance(sent, tuple | UUID | PurePath) or is_lazy_text(sent)
+    if difference.change in (Change.REMADE, Change.DEFAULT, Change.ORDER):
+        return True
+    # The function has returned the plain form of the annotated class, such as a dict for a model.
+    is_parsed = type(sent) in PLAIN and type(difference.arrived) not in PLAIN
+    return difference.change is Change.FORM and (is_parsed or isinstance(sent, COLLECTIONS))
+
+
+def with_stand_ins(anything: Anything, value: object, flaw: Callable[[Any, str], str]) -> Any:
+    """Returns data that the codec can encode, with a text for each part that has no such form.
+
+    `flaw` is the codec's `Codec.flaw`.
+    """
+
+    def replaced(data: object, depth: int) -> Any:
+        if not flaw(data, ""):
+            return data
+        if isinstance(data, list) and depth < _STAND_IN_DEPTH_MAX:
+            return [replaced(member, depth + 1) for member in data]
+        if (
+            isinstance(data, dict)
+            and depth < _STAND_IN_DEPTH_MAX
+            and not flaw(dict.fromkeys(data), "")
+        ):
+            return {key: replaced(member, depth + 1) for key, member in data.items()}
+        return _stand_in(data)
+
+    try:
+        data = replaced(whole("", anything.write, value), depth=0)
+    except Exception:  # noqa: BLE001 - a class may raise anything
+        return _stand_in(value)
+    return _stand_in(value) if flaw(data, "") else data
+
+
+def _stand_in(value: object) -> str:
+    is_special_number = type(value) is float and not math.isfinite(value)
+    return repr(value) if is_special_number else f"<{type(value).__name__}>"
 
 
 def takes(shape: Shape, data: object) -> bool:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from taskq.typed.difference import Difference, differences, is_equal, judge
+from taskq.typed.difference import Change, Difference, differences, is_equal, judge
 from taskq.typed.lazy_text import json_default
 from taskq.typed.model_schemas import PydanticInput, struct_input
 from taskq.typed.order import sets_sorted
@@ -28,6 +28,7 @@ from taskq.typed.reading import Additions, Reading, changes, current, filled, la
 from taskq.typed.scalars import textual
 from taskq.typed.schemas import ACCEPTS, Definitions, JsonSchema
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
+from taskq.typed.zones import with_zone_notes, with_zones
 
 # The types of the nodes in a pydantic core schema that have fields.
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
@@ -54,6 +55,8 @@ class _Traits(NamedTuple):
     # The names and aliases of fields with a `default_factory`.
     generated: set[str]
     has_sets: bool
+    # Whether any field is a datetime or a time, which may have a time zone.
+    has_times: bool
     # Whether any field requires a date in the future.
     is_timed: bool = False
 
@@ -175,7 +178,8 @@ class _Model(ClassShape):
             text = json.dumps(data, default=json_default)
         except TypeError, ValueError:
             raise self.wrong_type(data) from None
-        return self._load(text)
+        value = self._load(text)
+        return with_zones(value, data) if self._traits.has_times else value
 
     def _dump(self, value: object) -> Any:
         """Serializes a value. Raises Changed if it would arrive with an unacceptable difference."""
@@ -186,12 +190,26 @@ class _Model(ClassShape):
             # Where an object arrived as plain data, only its change of type has been noticed. To
             # see whether a validator also changes that data, compare with a second round trip.
             changed_parts = [*changed_parts, *differences(arrived, self._read(second_data))]
-        judge(changed_parts, is_stable=second_data == data)
+        judge(self._with_remade(changed_parts, data, arrived), is_stable=second_data == data)
         # Sort sets, so that equal values produce identical data. `has_sets` misses a set in an
         # untyped field. Such a set arrives as a list, however, and so appears in `changed_parts`.
         if changed_parts or self._traits.has_sets:
-            return sets_sorted(data, value)
-        return data
+            data = sets_sorted(data, value)
+        return with_zone_notes(data, value) if self._traits.has_times else data
+
+    def _with_remade(
+        self, changed_parts: list[Difference], data: object, arrived: object
+    ) -> list[Difference]:
+        """Reclassifies the omitted attributes that each instance makes, such as a connection."""
+        if all(part.change is not Change.LEFT_OUT for part in changed_parts):
+            return changed_parts
+        varying = {part.place for part in differences(arrived, self._read(data))}
+        return [
+            part._replace(change=Change.REMADE)
+            if part.change is Change.LEFT_OUT and part.place in varying and "._" in part.place
+            else part
+            for part in changed_parts
+        ]
 
     def _best_round_trip(self, value: object) -> _RoundTrip:
         """Tries each form, and returns the first exact round trip, or else the closest one."""
@@ -287,6 +305,7 @@ class _Struct(_Model):
                 field.encode_name for field in fields if field.default_factory is not info.NODEFAULT
             },
             has_sets=any(isinstance(node, info.SetType | info.FrozenSetType) for node in nodes),
+            has_times=any(isinstance(node, info.DateTimeType | info.TimeType) for node in nodes),
         )
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
@@ -351,7 +370,8 @@ class _Pydantic(_Model):
                     generated |= {name, field.get("serialization_alias", name)}
         has_sets = any(node.get("type") in ("set", "frozenset") for node in nodes)
         is_timed = any(node.get("now_op") == "future" for node in nodes)
-        return _Traits(generated, has_sets, is_timed)
+        has_times = any(node.get("type") in ("datetime", "time") for node in nodes)
+        return _Traits(generated, has_sets, has_times, is_timed)
 
     @cached_property
     def _timeless_validator(self) -> Any:

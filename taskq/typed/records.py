@@ -18,6 +18,7 @@ from typing import Any
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
+from taskq.typed.notes import without_notes
 from taskq.typed.reading import Reading, changes, current, is_generated
 from taskq.typed.schemas import Definitions, JsonSchema, record
 from taskq.typed.shape import (
@@ -29,7 +30,6 @@ from taskq.typed.shape import (
     kind_of,
     unreadable,
 )
-from taskq.typed.untyped import UNTYPED
 
 
 class RecordShape(ClassShape):
@@ -48,6 +48,7 @@ class RecordShape(ClassShape):
         """Sets the shapes of the fields."""
         self._fields = fields
         self.keys = frozenset(fields)
+        self.asks_for_plain = any(shape.asks_for_plain for shape in fields.values())
 
     def unchecked(self, value: object) -> Any:
         """Returns the value's fields by name, without converting or checking them."""
@@ -159,17 +160,18 @@ class Dataclass(RecordShape):
             compared_data = {name: data[name] for name in compared if name in data}
             instance = self._check(value, data, compared_data)
             if self._has_init_vars:
-                self._warn_of_lost_attributes(value, instance, data)
+                self._check_attributes(value, instance, data)
         return data
 
-    def _warn_of_lost_attributes(
-        self, value: object, rebuilt: object, data: dict[str, Any]
-    ) -> None:
-        """Warns about each attribute that is not serialized and differs in the rebuilt object."""
+    def _check_attributes(self, value: object, rebuilt: object, data: dict[str, Any]) -> None:
+        """Judges each attribute that is not serialized and differs in the rebuilt object."""
         for name, attribute in getattr(value, "__dict__", {}).items():
-            if name not in data and not is_equal(attribute, getattr(rebuilt, name, None)):
-                field = (self._kind, f".{name}")
-                judge([Difference(Change.LEFT_OUT, attribute, arrived=None, place="", field=field)])
+            arrived = getattr(rebuilt, name, None)
+            if name not in data and not is_equal(attribute, arrived):
+                is_remade = not is_equal(arrived, getattr(self.read(data), name, None))
+                change = Change.REMADE if is_remade else Change.LEFT_OUT
+                place = f".{name}"
+                judge([Difference(change, attribute, arrived, place, (self._kind, place))])
 
     def _is_redefinition(self, kind: type) -> bool:
         """Returns whether `kind` is another definition of this shape's class.
@@ -218,7 +220,7 @@ class Dataclass(RecordShape):
         for name, value in generated.items():
             # Skip values that cannot be encoded, such as locks.
             with contextlib.suppress(Mismatch, TypeError, ValueError):
-                written = self._fields[name].write(value)
+                written = without_notes(self._fields[name].write(value))
                 json.dumps(written, default=bytes.hex)  # This only tests the encoding.
                 if is_generated(written):
                     serialized[name] = written
@@ -307,7 +309,12 @@ class NamedRow(RecordShape):
 
 
 class KeyedDict(RecordShape):
-    """Converts a TypedDict. The `required` keys must be present, and undeclared keys are kept."""
+    """Converts a TypedDict. The `required` keys must be present.
+
+    Undeclared keys are kept, and `further` converts their values. Set it before calling `define`.
+    """
+
+    further: Shape
 
     def __init__(self, kind: Any, required: frozenset[str]) -> None:
         super().__init__(kind, declared_annotations(kind))
@@ -315,7 +322,7 @@ class KeyedDict(RecordShape):
 
     def define(self, fields: Mapping[str, Shape]) -> None:
         super().define(fields)
-        self.converts = any(shape.converts for shape in fields.values())
+        self.converts = any(shape.converts for shape in (*fields.values(), self.further))
 
     def owns(self, value: object) -> bool:
         return isinstance(value, dict) and self._required <= value.keys() <= self._fields.keys()
@@ -334,7 +341,7 @@ class KeyedDict(RecordShape):
             raise self.wrong_type(mapping)
         if missing := self._required - mapping.keys():
             raise Mismatch("is missing", f"[{min(missing)!r}]")
-        return [(key, self._fields.get(key, UNTYPED)) for key in mapping]
+        return [(key, self._fields.get(key, self.further)) for key in mapping]
 
     def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
         return record(fields, sorted(self._required))

@@ -20,8 +20,10 @@ from uuid import UUID
 from taskq.primitives.exact import exact
 from taskq.typed.difference import differences, judge
 from taskq.typed.model_schemas import is_closed
+from taskq.typed.notes import Noted, noted
 from taskq.typed.schemas import ACCEPTS, KINDS, Definitions, JsonSchema, any_of, one_of
-from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of
+from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of, old_conversions
+from taskq.typed.zones import in_zone, zone_note
 
 # Matches an ISO 8601 duration. Months and years are excluded, because their length varies.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
@@ -118,7 +120,7 @@ class Scalar(ClassShape):
         data_types: tuple[type, ...] = (str,),
     ) -> None:
         super().__init__(kind)
-        self._serialize = serialize
+        self.serialize = serialize
         self._parse = parse
         self._data_types = data_types
 
@@ -130,19 +132,28 @@ class Scalar(ClassShape):
     def write(self, value: object) -> Any:
         if not self.owns(value):
             # The value may be serialized already, like the string of a date. Normalize it.
-            return self._serialize(self.read(exact(value)))
-        data = self._serialize(value)
+            return self.serialize(self.read(exact(value)))
+        data = self.serialize(value)
         if type(value) not in _LOSSLESS:
             judge(list(differences(value, self.read(data))))
         return data
 
     def read(self, data: object) -> Any:
         if type(data) not in self._data_types:
-            raise self.wrong_type(data)
+            return self._read_other(data)
         try:
             return self._parse(data)
         except ValueError, TypeError, ArithmeticError:
             raise Mismatch(f"is {kind_of(data)} that is not a valid {self.title}") from None
+
+    def _read_other(self, data: object) -> Any:
+        """Reads a noted text, or a value that was already rebuilt from its note."""
+        if type(data) is Noted:
+            value = self.read(exact(data))
+            return in_zone(value, data.note) if isinstance(value, datetime | time) else value
+        if self._kind in _FORMATS and self.owns(data):
+            return data
+        raise self.wrong_type(data)
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         kinds = ["string", "number"] if float in self._data_types else "string"
@@ -190,7 +201,9 @@ class LiteralShape(Shape):
 
     def write(self, value: object) -> Any:
         data = self._serialize(value)
-        self.read(data)  # This raises Mismatch if the value is not allowed.
+        arrived = self.read(data)  # This raises Mismatch if the value is not allowed.
+        if isinstance(value, Enum) and arrived != value and not old_conversions.get():
+            raise Mismatch(f"is {kind_of(value)}, not {self.title}")
         return data
 
     def read(self, data: object) -> Any:
@@ -219,7 +232,7 @@ class Enumeration(Scalar):
         except ValueError:
             # Values such as tuples or dates differ from their serialized form.
             for member in self._kind:
-                if self._serialize(member) == data:
+                if self.serialize(member) == data:
                     return member
             raise
 
@@ -227,7 +240,7 @@ class Enumeration(Scalar):
         if issubclass(self._kind, Flag):
             # Flags can be combined, so their valid values are not listed.
             return {"type": "integer", ACCEPTS: {}}
-        values = one_of(list(map(self._serialize, self._kind)))
+        values = one_of(list(map(self.serialize, self._kind)))
         if not is_closed(self._kind):
             values[ACCEPTS] = {}  # The Enum may accept other values, so validation allows anything.
         return definitions.named(self._kind, self.title, lambda: values)
@@ -245,7 +258,12 @@ class Enumeration(Scalar):
 
 def textual(kind: type) -> Scalar | None:
     """Returns the shape for a class with a standard string form, or None for any other class."""
-    if issubclass(kind, date | time):
+    if issubclass(kind, datetime | time):
+        text_of: Callable[[Any], str] = kind.isoformat
+        return Scalar(
+            kind, lambda value: noted(text_of(value), zone_note(value)), kind.fromisoformat
+        )
+    if issubclass(kind, date):
         return Scalar(kind, kind.isoformat, kind.fromisoformat)
     if issubclass(kind, timedelta):
         return Scalar(kind, _format_duration, _parse_duration, (str, int, float))

@@ -7,7 +7,8 @@ or msgpack can encode. For example, the shape for `date` writes a date as "2030-
 import logging
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
@@ -20,6 +21,19 @@ log = logging.getLogger("taskq.client")
 # While this is true, error messages omit anything that could reveal part of a value: dict keys, and
 # the details from a class's validators.
 is_secret: ContextVar[bool] = ContextVar("taskq_is_secret", default=False)
+# While this is true, values are converted as by taskq 0.6.0, which had no notes and let more values
+# arrive changed. A workflow that has begun under those conversions needs them to replay.
+old_conversions: ContextVar[bool] = ContextVar("taskq_old_conversions", default=False)
+
+
+@contextmanager
+def using_old_conversions() -> Iterator[None]:
+    """Sets `old_conversions` within a block."""
+    token = old_conversions.set(True)
+    try:
+        yield
+    finally:
+        old_conversions.reset(token)
 
 
 class Mismatch(Exception):
@@ -56,6 +70,8 @@ class Shape:
     title = "value"
     # False if `read` only validates the data, and returns it unchanged.
     converts = True
+    # True if the annotation contains `Any`, by which a program asks for plain data.
+    asks_for_plain = False
     # The field names, if the data is a dict of fields. A union uses them to choose a member.
     keys: frozenset[str] | None = None
 

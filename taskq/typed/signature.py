@@ -3,9 +3,9 @@
 Each annotation has a shape, which converts values to plain data for JSON or msgpack (`write`) and
 back (`read`). A value that does not match its annotation is normally rejected, with two exceptions:
 
-- If the annotation needs no conversion, like `int` or `list[str]`, the argument is sent anyway,
+- If the annotation needs no conversion, like `int` or `list[str]`, plain data is sent anyway,
   unless the app is strict. Python does not enforce annotations, and programs rely on that.
-- A result is stored whenever it can be serialized at all, because the work is already done.
+- A result is always stored, because the work is already done. Reading it may raise instead.
 """
 
 import contextlib
@@ -15,21 +15,48 @@ from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter, Signature
 from typing import Any
 
+from taskq.primitives.exact import exact
+from taskq.typed import misfits
 from taskq.typed.annotations import ByClass, Shapes, evaluate
 from taskq.typed.containers import Nullable
-from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.misfits import IS_CLOSE, Anything, is_marked, marked, unmarked
+from taskq.typed.decorators import callee_of, check_wrappers, innermost
+from taskq.typed.misfits import MARK, Anything, is_marked, marked, unmarked
+from taskq.typed.notes import without_notes
 from taskq.typed.scalars import Derived
-from taskq.typed.shape import Changed, Mismatch, Shape, log, whole
-from taskq.typed.untyped import UNTYPED, Unresolved
+from taskq.typed.shape import (
+    Changed,
+    Mismatch,
+    Shape,
+    log,
+    old_conversions,
+    using_old_conversions,
+    whole,
+)
+from taskq.typed.unannotated import Unannotated, arrival_of, read_noted
+from taskq.typed.untyped import UNTYPED, Untyped
 from taskq.warning import warn_once
 
 CallArguments = tuple[list[Any], dict[str, Any]]
 # Takes an argument's name, shape and value, and returns the converted value.
 Convert = Callable[[str, Shape, Any], Any]
-# A shape that accepts only plain data. `Unresolved` is reused because it does exactly that. Its
-# argument is an error text, which this module never shows.
-_PLAIN_ONLY = Unresolved("")
+# A codec's `flaw` or `result_flaw`, which describes data that cannot be encoded.
+Flaw = Callable[[Any, str], str]
+
+
+class UnreadableResult(TypeError):
+    """Raised for a stored result that would not arrive as its function has returned it."""
+
+
+class _PlainOnly(Untyped):
+    """Accepts only plain data."""
+
+    def _write_object(self, value: object) -> Any:
+        if isinstance(value, str | int | float | bytes):
+            return exact(value)
+        raise self.wrong_type(value)
+
+
+_PLAIN_ONLY = _PlainOnly()
 
 
 class Types:
@@ -70,6 +97,7 @@ class Types:
         title = getattr(self._function, "__qualname__", "")
         if self._function is None or self.signature is None:
             return CallShape(title, key_types, fallback=ByClass(key_types))
+        check_wrappers(self._function)
         # Do not reuse `self.signature`. Since Python 3.14, its annotations lack any class that was
         # not yet defined when `__init__` ran.
         signature = callee_of(self._function).signature
@@ -86,11 +114,11 @@ class Types:
         def shape_of(annotation: object, default: object = ...) -> Shape:
             """Returns an annotation's shape. `default` is the parameter's default value, if any."""
             if annotation is Parameter.empty:
-                return UNTYPED
+                return shapes.unannotated
             shape = shapes.of(evaluate(annotation, names, variables))
             if self._batched:
                 # The annotation is a list, but each task has only one of its items.
-                shape = shape.member() or UNTYPED
+                shape = shape.member() or (UNTYPED if shape is UNTYPED else shapes.unannotated)
             # Treat a parameter such as `count: int = None` as optional.
             return Nullable(shape) if default is None else shape
 
@@ -102,6 +130,7 @@ class Types:
                 for parameter in signature.parameters.values()
             ],
             shape_of(signature.return_annotation),
+            fallback=shapes.unannotated,
             strict=self._strict,
             is_hidden=innermost(self._function) is not inspect.unwrap(self._function),
         )
@@ -135,6 +164,7 @@ class CallShape:
         self._strict = strict
         self._is_hidden = is_hidden
         self._anything = Anything(key_types)
+        self._unannotated = Unannotated(key_types)
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
         # The name and shape of `*args`.
@@ -181,7 +211,7 @@ class CallShape:
             if isinstance(mismatch, Changed) or is_enforced:
                 raise
             # The mismatch is tolerated, provided that the value can be sent without its annotation.
-            lenient_shape = UNTYPED if is_hint else _PLAIN_ONLY
+            lenient_shape = self._unannotated if is_hint else _PLAIN_ONLY
             try:
                 data = whole(place, lenient_shape.write, value)
             except Mismatch:
@@ -198,10 +228,6 @@ class CallShape:
         """Logs a warning, at most once for each `subject` of this function."""
         warn_once(log, f"{self._title}: {text}.", (self, subject))
 
-    def converts_later(self, index: int) -> bool:
-        """Returns whether any positional parameter after `index` needs conversion."""
-        return any(shape.converts for _, shape in self._positional[index + 1 :])
-
     def read(self, args: list[Any], kwargs: dict[str, Any]) -> CallArguments:
         """Converts plain data to the function's arguments. Raises Mismatch if any is invalid."""
         return self.each(self._read, args, kwargs) if self._needs_reading else (args, kwargs)
@@ -216,51 +242,94 @@ class CallShape:
                 return data
             raise
 
-    def write_result(self, value: object, flaw: Callable[[Any, str], str]) -> Any:
-        """Converts a result to plain data.
+    def read_noted(self, args: list[Any], kwargs: dict[str, Any]) -> CallArguments:
+        """Does the same as `read` for data that has notes."""
+        return self.each(self._read_noted, args, kwargs)
 
-        `flaw` is the codec's `Codec.flaw`, which describes data that cannot be encoded. A result
-        that does not match the annotation is still converted, and may get a mark that warns its
-        readers (see `misfits.py`).
-
-        If the result cannot be serialized at all, this raises Mismatch or an error from the
-        result's own class.
-        """
+    def _read_noted(self, place: str, shape: Shape, data: object) -> Any:
         try:
-            data = whole("the result", self.result.write, value)
-            problem = flaw(data, "the result")
-            if not problem:
-                return data
+            value = whole(place, functools.partial(read_noted, shape), data)
+        except Mismatch:
+            if self.is_hint(shape):
+                return whole(place, arrival_of, data)
+            raise
+        return value if shape.converts else self._read(place, shape, value)
+
+    def write_result(self, value: object, flaw: Flaw) -> Any:
+        """Converts any result to plain data that the codec can encode.
+
+        A result that would not arrive as it is gets a mark that stops its readers (see
+        `misfits.py`).
+        """
+        if type(value) is misfits.MarkedResult:
+            return value.data
+        try:
+            return _checked(self.result, value, flaw)
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             problem = _problem_of_result(error)
-        # The result does not match its annotation, so convert it without the annotation.
-        data = whole("the result", self._anything.write, value)
-        if remaining_flaw := flaw(data, ""):
-            # `remaining_flaw` is a path and a problem, such as "[2] contains a lone surrogate".
-            place, _, problem = remaining_flaw.partition(" ")
-            raise Mismatch(problem, f"the result{place}")
-        self.warn_once("the result", f"{problem}. It is stored as plain data")
-        return marked(self.result, value, data)
-
-    def read_result(self, data: Any) -> Any:
-        """Converts plain data to the function's result.
-
-        Data that does not match the annotation is returned unconverted, with a warning. Another
-        version of the function may have produced it.
-        """
-        if is_marked(data):
-            _, plain_data, flags = data
+            is_changed = isinstance(error, Changed)
+        if not (self.result.converts or self.result.asks_for_plain):
+            # Readers ignore such an annotation, so the result may arrive as if it had none.
             try:
-                # `IS_CLOSE` means that the annotation gives an acceptable approximation.
-                data = plain_data if flags & IS_CLOSE else unmarked(self.result, data)
-            except Changed:
-                self.warn_once("a read", "the annotation would change the result; it is plain data")
-                return plain_data
+                return _checked(self._unannotated, value, flaw)
+            except Exception as error:  # noqa: BLE001 - a class may raise anything
+                is_changed = is_changed or isinstance(error, Changed)
+        self.warn_once("the result", f"{problem}. It is stored as plain data")
         try:
-            return whole("the result", self.result.read, data) if self.result.converts else data
+            with using_old_conversions():
+                data = self._write_leniently(value, flaw)
+            if is_marked(data) or old_conversions.get():
+                return data
+            if not (is_changed or self.result.asks_for_plain):
+                is_changed = misfits.arrives_changed(self.result, value, data)
+        except Exception:  # noqa: BLE001 - a class may raise anything
+            data = misfits.with_stand_ins(self._anything, value, flaw)
+            return [MARK, data, misfits.HAS_STAND_INS]
+        return misfits.silently_marked(self.result, data) if is_changed else data
+
+    def _write_leniently(self, value: object, flaw: Flaw) -> Any:
+        """Converts a result by its annotation if possible, and otherwise by its own classes."""
+        try:
+            return _checked(self.result, value, flaw)
+        except Exception:  # noqa: BLE001 - a class may raise anything
+            return marked(self.result, value, _checked(self._anything, value, flaw))
+
+    def read_result(self, data: Any, *, has_notes: bool = True) -> Any:
+        """Converts plain data to the function's result. Raises UnreadableResult.
+
+        Pass False for `has_notes` if the data is known to have none, which is faster.
+        """
+        shape = self.result
+        try:
+            if is_marked(data):
+                data = whole("the result", functools.partial(unmarked, shape), data)
+            if has_notes and shape is not UNTYPED:
+                return whole("the result", functools.partial(read_noted, shape), data)
+            if shape.converts:
+                return whole("the result", shape.read, data)
+            return without_notes(data) if has_notes else data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
-            self.warn_once("a read", f"{_problem_of_result(error)}; it is returned as it is")
-            return data
+            return self._unconverted(data, error)
+
+    def _unconverted(self, data: Any, error: Exception) -> Any:
+        """Returns a result that its annotation rejects as it is, if the function returned that."""
+        problem = _problem_of_result(error)
+        if isinstance(data, dict | list) and not old_conversions.get():
+            if not isinstance(error, Changed):  # Another version of the function has returned it.
+                problem += "; correct the return annotation, or use Any to get plain data"
+            raise UnreadableResult(f"{self._title}: {problem}") from None
+        self.warn_once("a read", f"{problem}; it is returned as it is")
+        return data[1] if is_marked(data) else data
+
+
+def _checked(shape: Shape, value: object, flaw: Flaw) -> Any:
+    """Converts a result. Raises Mismatch if it does not fit the shape or the codec."""
+    data = whole("the result", shape.write, value)
+    if text := flaw(data, ""):
+        # The text is a path and a problem, such as "[2] contains a lone surrogate".
+        place, _, problem = text.partition(" ")
+        raise Mismatch(problem, f"the result{place}")
+    return data
 
 
 def _problem_of_result(error: Exception) -> str:

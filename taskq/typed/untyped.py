@@ -1,9 +1,10 @@
-"""Defines the shapes (converters) for values that have no usable annotation.
+"""Defines the shape (converter) for values of which the program has asked for plain data.
 
-Without an annotation, the receiver cannot rebuild an object. These values therefore arrive as plain
-data, such as strings, numbers, lists and dicts.
+A program does that with the annotation `Any`. Such values arrive as strings, numbers, lists and
+dicts. `unannotated.py` builds on this shape.
 """
 
+import builtins
 from enum import Enum
 from typing import Any
 
@@ -14,11 +15,14 @@ from taskq.typed.models import model_shape
 from taskq.typed.scalars import textual
 from taskq.typed.shape import Mismatch, Shape, convert_part, kind_of
 
-_PLAIN = frozenset({type(None), bool, int, float, str})
+# `frozendict`, which exists from Python 3.15 on.
+FROZEN_DICTS: list[Any] = [vars(builtins)["frozendict"]] if "frozendict" in vars(builtins) else []
+_DICTS = (dict, *FROZEN_DICTS)
+SCALARS = frozenset({type(None), bool, int, float, str})
 
 
 class Untyped(Shape):
-    """Converts an unannotated value to plain data.
+    """Converts a value to plain data.
 
     Dates, UUIDs, decimals and lazy text become strings, and an Enum member becomes its value.
     Dataclasses and models are rejected. Other objects are left unchanged, and the codec rejects
@@ -26,22 +30,31 @@ class Untyped(Shape):
     """
 
     converts = False
+    asks_for_plain = True
 
     def write(self, value: object) -> Any:
-        if type(value) in _PLAIN:
+        if type(value) in SCALARS:
             return value
-        if isinstance(value, dict):
-            return {
-                evaluated(key): convert_part(f"[{key!r:.60}]", self.write, item)
-                for key, item in value.items()
-            }
+        # The tests for `SCALARS` save building a place for each member.
+        if isinstance(value, _DICTS):
+            data = {}
+            for key, item in value.items():
+                if type(item) not in SCALARS:
+                    item = convert_part(f"[{key!r:.60}]", self.write, item)
+                data[key if type(key) is str else self.write_key(key)] = item
+            return data
         if isinstance(value, list | tuple):
             return [
-                convert_part(f"[{index}]", self.write, item) for index, item in enumerate(value)
+                item if type(item) in SCALARS else convert_part(f"[{index}]", self.write, item)
+                for index, item in enumerate(value)
             ]
         if is_lazy_text(value):
             return evaluated(value)
         return self._write_object(value)
+
+    def write_key(self, key: object) -> Any:
+        """Converts the key of a dict. The codec rejects a key that it cannot encode."""
+        return evaluated(key)
 
     def _write_object(self, value: object) -> Any:
         """Converts a value that is not a JSON scalar, dict, list or tuple."""
@@ -50,7 +63,7 @@ class Untyped(Shape):
         if shape := textual(type(value)):
             if type(value).__name__ == "NaTType":  # pandas uses this type for a missing datetime.
                 return "NaT"
-            return shape.write(value)
+            return exact(shape.write(value))  # This drops the note of a time zone.
         if isinstance(value, str | int | float):
             return exact(value)  # This converts a subclass instance to the built-in type.
         if field_names(value) is not None or model_shape(type(value)):
@@ -65,28 +78,6 @@ class Untyped(Shape):
     def key_form(self) -> str:
         """Returns "plain", which tells other programs that `write` leaves JSON data unchanged."""
         return "plain"
-
-
-class Unresolved(Untyped):
-    """The shape for an annotation that cannot be evaluated. `reason` is the evaluation's error.
-
-    Only plain data is accepted. If a date were accepted, for example, it would arrive as a string,
-    although the annotation may promise a date.
-    """
-
-    def __init__(self, reason: str) -> None:
-        self._reason = reason
-
-    def member(self) -> Shape:
-        return self
-
-    def _write_object(self, value: object) -> Any:
-        if isinstance(value, str | int | float | bytes):
-            return exact(value)
-        raise Mismatch(
-            f"is {kind_of(value)}, but its annotation cannot be evaluated ({self._reason}); define "
-            "or import the type at the top of the module, outside of `if TYPE_CHECKING`"
-        )
 
 
 UNTYPED = Untyped()

@@ -249,18 +249,19 @@ class DirectRun(Run):
 def _returned(call: FunctionCall, value: Any, *, is_kept: bool) -> Ended:
     """Returns the outcome of a child. A batch task has returned a list with a single item.
 
-    Unlike a cluster, a direct call passes on a result that is not kept, if it can be encoded.
+    Unlike a cluster, a direct call passes on a result that is not kept, if it can be read.
     """
     if call.rules.batch and value is not None:
         (value,) = value
         if isinstance(value, BaseException):
             return failed(value)
     try:
-        return call.returned(value)
+        ended = call.returned(value)
     except PayloadError:
         if is_kept:
             raise
         return Ended(ok=True)
+    return ended if is_kept or not call.is_result_marked else Ended(ok=True)
 
 
 async def _awaited(call: FunctionCall, coroutine: Awaitable[object], *, is_kept: bool) -> Ended:

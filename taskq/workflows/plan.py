@@ -154,7 +154,7 @@ def _keywords(payload: bytes, codec: Codec | None) -> dict[str, Any]:
     if codec is None:
         raise ValueError("the plan must be JSON or msgpack")
     try:
-        body = codec.decode(payload) if payload else {}
+        body = codec.decode_noted(payload) if payload else {}
     except ValueError as error:
         raise ValueError(f"the plan is not {codec.name.upper()}: {error}") from None
     keywords = None

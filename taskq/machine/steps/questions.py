@@ -33,6 +33,7 @@ from taskq.machine.steps.signals import awaits_redrive, is_in_doubt, is_unread
 from taskq.machine.store.task import (
     BEGUN,
     BY_WALL,
+    EXACT_VALUES,
     OWES_UNDOS,
     REPEATS_NAMES,
     SUSPENDED,
@@ -262,6 +263,7 @@ def _page(state: State, task: Task, head: StepsHead, after: int, count_max: int)
         origin=head.origin,
         repeats_names=_repeats_names(state, task),
         life=head.life,
+        exact_values=_has_exact_values(state, task),
     )
 
 
@@ -294,6 +296,13 @@ def _repeats_names(state: State, task: Task) -> bool:
     if task.steps & BEGUN:
         return bool(task.steps & REPEATS_NAMES)
     return state.runs(levels.REPEATED_NAMES)
+
+
+def _has_exact_values(state: State, task: Task) -> bool:
+    """Returns whether the workflow uses the present conversions of values."""
+    if task.steps & BEGUN:
+        return bool(task.steps & EXACT_VALUES)
+    return state.runs(levels.EXACT_VALUES)
 
 
 def _due_wall_ms(state: State, step: StoredStep | None) -> int:

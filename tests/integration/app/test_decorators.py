@@ -194,13 +194,27 @@ def test_a_value_has_the_annotation_of_the_function_that_uses_it(function, argum
     assert read_result(ended.result, JSON, Types(function)) == result
 
 
-def test_a_decorator_that_cannot_be_read_is_named(caplog):
+def test_a_decorator_that_cannot_be_read_is_named():
     task = taskq.App().task(wrapping(unreadable, report))
     hint = "If the decorator unreadable changes the arguments"
     with pytest.raises(TypeError, match=hint):
         task.spec()
-    assert task.spec(DAY).payload == task.spec(DAY).payload == task.spec(str(DAY)).payload
-    assert caplog.text.count(hint) == 1
+
+
+def test_a_date_keeps_its_type_below_a_decorator_that_cannot_be_read():
+    app = taskq.App()
+    task = app.task(wrapping(unreadable, report))
+    assert repr(DAY) in JSON.decode(outcome(app, task, DAY).result)
+
+
+def test_a_wrapper_without_source_or_wraps_may_not_hide_annotations():
+    names = {}
+    exec("def bare(f): return lambda *args, **kwargs: f(*args, **kwargs)", names)
+    app = taskq.App()
+    with pytest.raises(TypeError, match=r"hides the annotations of report.*functools\.wraps"):
+        app.task(name="dated")(names["bare"](report)).spec("db", DAY)
+    plain = app.task(name="plain")(names["bare"](lambda count: count + 1))
+    assert outcome(app, plain, 1).result == b"2"
 
 
 @pytest.mark.parametrize("is_strict", [False, True])

@@ -41,8 +41,9 @@ def test_the_option_of_the_submit_overrides_the_decorator(app, broker):
     kept = ignoring.options(keep_result=True).submit()
     ignored = keeping.options(keep_result=False).submit()
     broker.run(app)
-    assert state_of(kept) == "DEAD"
-    assert state_of(ignored) == "COMPLETED"
+    with pytest.raises(TypeError, match="could not be stored whole"):
+        kept.result(timeout=0)
+    assert ignored.result(timeout=0) is None
 
 
 def test_a_raw_function_may_return_anything_that_is_ignored(app, broker):
@@ -60,7 +61,10 @@ def test_each_task_of_a_batch_has_its_own_option(app, broker):
     ignoring = charge.options(keep_result=False)
     handles = [ignoring.submit("first"), charge.submit("second"), ignoring.submit("bad")]
     broker.run(app)
-    assert [state_of(handle) for handle in handles] == ["COMPLETED", "DEAD", "DEAD"]
+    assert [state_of(handle) for handle in handles] == ["COMPLETED", "COMPLETED", "DEAD"]
+    assert handles[0].result(timeout=0) is None
+    with pytest.raises(TypeError, match="could not be stored whole"):
+        handles[1].result(timeout=0)
 
 
 @pytest.mark.parametrize(("returned", "state"), [([], "COMPLETED"), ([KeyError()] * 3, "DEAD")])
@@ -121,5 +125,5 @@ def test_every_executor_ignores_the_result(lab, executor):
     lab.work("shop:app", "--executor", executor, "--concurrency", "1")
     assert lab.result("plain", keep_result=False) is None
     assert lab.result("coroutine", keep_result=False) is None
-    with pytest.raises(taskq.TaskFailed, match="cannot be written as JSON"):
+    with pytest.raises(TypeError, match="could not be stored whole"):
         lab.result("plain")

@@ -58,11 +58,11 @@ async def test_sys_exit_in_the_function_is_a_failure(work: Any, tried: Any) -> N
 
 
 @pytest.mark.lengthy
-async def test_result_that_is_no_json_is_not_retried(work: Any, tried: Any) -> None:
+async def test_result_that_is_no_json_completes_its_task(work: Any, tried: Any) -> None:
     await work("unwritable", concurrency=1)
     status = await tried()
-    assert status.state is TaskState.DEAD
-    assert "cannot be written as JSON" in status.attempts[0].error
+    assert status.state is TaskState.COMPLETED
+    assert json.loads(status.result) == "<object>"
 
 
 @pytest.mark.lengthy

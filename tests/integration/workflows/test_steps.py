@@ -90,7 +90,7 @@ def test_a_replay_follows_each_step(app, broker):
         (lambda: taskq.step("b", 5), "must be a function, not int"),
         (lambda: taskq.step("b", taskq.step, "c", int), "cannot be called inside the step 'b'"),
         (lambda: taskq.step("b", uuid.uuid4), "'b': its result is a UUID, but would come back as"),
-        (lambda: taskq.step("b", datetime.now), "returns=..."),
+        (lambda: taskq.step("b", lambda: {1, 2}), "returns=..."),
         (lambda: taskq.step("b", lambda: {"a": [(1, 2)]}), "its result['a'][0] is a tuple"),
         (lambda: taskq.step("b", lambda: pay()), "serialized only if an annotation names it"),
         (lambda: taskq.step("b", str, returns=int), "its result is a str, not an int"),

@@ -41,6 +41,7 @@ class Struct(msgspec.Struct):
 
 
 def plain(user, reason="name", *, flag=None): ...
+def coloured(user: Color, reason="name", *, flag=None): ...
 def loose(user, *rest, **options): ...
 def only(user, page=1, /): ...
 def typed(order: Order, sets: set[frozenset[str]] = frozenset(), day: date = date(2030, 1, 2)): ...
@@ -80,9 +81,10 @@ def keys():
 
     every = {"unique": True}
     for title, value in VALUES.items():
-        note(f"all: {title}", plain, every, value)
-        note(f"named: {title}", plain, {"unique": ["user", "flag"]}, value, "other")
-        note(f"function: {title}", plain, {"unique": lambda user: user}, value)
+        function = coloured if isinstance(value, Color) else plain
+        note(f"all: {title}", function, every, value)
+        note(f"named: {title}", function, {"unique": ["user", "flag"]}, value, "other")
+        note(f"function: {title}", function, {"unique": lambda user: user}, value)
     note("no arguments", plain, {"unique": []}, 7)
     note("hidden", plain, {"unique": True, "hide_args": True}, "secret")
     note("debounce", plain, {"debounce": 1, "lane": "user"}, UUID(int=7), flag=2)

@@ -71,11 +71,20 @@ def test_content_type_may_carry_parameters() -> None:
     assert arguments(both, b'{"args": [1]}', headers) == ([1], {})
 
 
-@pytest.mark.parametrize("value", [{1: 1, "1": 2}, object(), float("nan"), "\ud800"])
-def test_result_that_is_no_json_is_not_retried(value: Any) -> None:
+@pytest.mark.parametrize(
+    ("value", "stored"),
+    [
+        ({1: 1, "1": 2}, "<dict>"),
+        ([1, object()], [1, "<object>"]),
+        ({"mean": float("nan")}, {"mean": "nan"}),
+        ("\ud800", "<str>"),
+    ],
+    ids=range(4),
+)
+def test_result_that_is_no_json_is_stored_with_stand_ins(value: object, stored: object) -> None:
     ended = run(lambda: value, b"", {})
-    assert (ended.ok, ended.retry) == (False, False)
-    assert "cannot be written as JSON" in ended.error
+    assert ended.ok
+    assert json.loads(ended.result) == stored
 
 
 def test_no_result_is_null() -> None:

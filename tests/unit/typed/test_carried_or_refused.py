@@ -1,4 +1,4 @@
-"""A value arrives with its data, or the log names what is lost, or the submit raises TypeError."""
+"""A value arrives with its data, or the submit raises TypeError."""
 
 import enum
 import math
@@ -26,7 +26,8 @@ from sqlalchemy import orm
 from taskq import App
 from taskq.functions.function import run
 from taskq.typed.codec import CODECS
-from tests.unit.typed.test_typed_calls import ID, NOW, echo, travel
+from taskq.typed.misfits import IS_INCOMPLETE, MARK, NEEDS_ANNOTATION
+from tests.unit.typed.test_typed_calls import ID, NOW, Colour, echo, travel
 
 DAY = NOW.date()
 
@@ -198,6 +199,10 @@ class Reminder(pydantic.BaseModel):
     note: Any = None
 
 
+class Memo(pydantic.BaseModel):
+    due: str | datetime
+
+
 class Token(pydantic.Secret[str]):
     def _display(self):
         return "<hidden>"
@@ -223,6 +228,10 @@ class Labelled:
         return [("ann", 20)]
 
 
+class Rounded(pydantic.BaseModel):
+    ratio: Annotated[float, pydantic.PlainSerializer(round)]
+
+
 REFUSED = [
     (Reminder, Reminder(due="20300101"), ".due is a str, but would arrive as a datetime"),
     (Reminder, Reminder(to=Charge(cents=1)), ".to is a Charge, but would arrive as a dict"),
@@ -244,6 +253,15 @@ REFUSED = [
     ),
     (dict[int, int], {1: 1, "1": 2}, " has two keys that would arrive as one"),
     (float, math.inf, " is inf, which json cannot carry"),
+    (list[Booking], [Booking(dry_run=True)], "[0].dry_run would be left out"),
+    (Booking | str, WITH_TOKEN, "._token would be left out"),
+    (Player, Player(born=DAY, team=Team(id=1)), ".team would be left out"),
+    (Rounded, Rounded(ratio=0.7), ".ratio would arrive with another value"),
+    (Maybe, Maybe.PAIR, " would arrive with another value"),
+    (PurePath, PureWindowsPath("c:/a"), " would arrive with another value"),
+    (Memo, Memo(due=NOW), ".due is a datetime, but would arrive as a str"),
+    (Reminder, Reminder(to={"at": DAY}), ".to['at'] is a date, but would arrive as a str"),
+    (Colour | str, Colour.RED, " is a Colour, but would arrive as a str"),
 ]
 
 
@@ -257,10 +275,6 @@ def test_it_is_refused_with_its_place_and_a_remedy(annotation, value, text):
 
 class Event(pydantic.BaseModel):
     data: Any
-
-
-class Rounded(pydantic.BaseModel):
-    ratio: Annotated[float, pydantic.PlainSerializer(round)]
 
 
 class Server(pydantic.BaseModel):
@@ -293,20 +307,27 @@ def test_it_arrives_as_plain_data_without_a_warning(annotation, value, came, cap
     assert not caplog.records
 
 
+class Session(pydantic.BaseModel):
+    _id: UUID = pydantic.PrivateAttr(default_factory=uuid4)
+
+
+class Traced(pydantic.BaseModel):
+    _trace: UUID
+
+    def model_post_init(self, _):
+        self._trace = uuid4()
+
+
 LOST = [
     (Dated, Dated(), "Dated.made changes"),
     (Server, Server(hosts=["a", "b"]), "Server.hosts changes"),
-    (list[Booking], [Booking(dry_run=True)] * 2, "Booking.dry_run is left out"),
-    (Booking | str, WITH_TOKEN, "Booking._token is left out"),
-    (Player, Player(born=DAY, team=Team(id=1)), "Player.team is left out"),
-    (Rounded, Rounded(ratio=0.7), "Rounded.ratio changes"),
-    (Maybe, Maybe.PAIR, "Maybe changes"),
-    (PurePath, PureWindowsPath("c:/a"), "PureWindowsPath changes"),
+    (list[Session], [Session()] * 2, "Session._id is left out"),
+    (Traced | str, Traced(), "Traced._trace is left out"),
 ]
 
 
 @pytest.mark.parametrize(("annotation", "value", "text"), LOST, ids=range(len(LOST)))
-def test_what_its_class_does_not_write_is_named_once(annotation, value, text, caplog):
+def test_what_its_class_makes_anew_is_accepted_and_named_once(annotation, value, text, caplog):
     for codec in CODECS:
         travel(annotation, value, codec)
     assert [message.startswith(text) for message in caplog.messages] == [True]
@@ -417,26 +438,26 @@ RESULTS = [
         {"total": Decimal(1), "error": "x"},
         ["taskq:plain", {"total": "1", "error": "x"}, 3],
     ),
-    (Stamped, stamped := Stamped(), {"stamp": stamped.stamp}),
+    (Stamped, stamped := Stamped(), [MARK, {"stamp": stamped.stamp}, NEEDS_ANNOTATION]),
     (Any, UserList([IPv4Address(1)]), ["0.0.0.1"]),
     (Price, Price(cents=5), ["taskq:plain", {"cents": 500}, 1]),
     (Basket, FILLED, ["taskq:plain", {"lines": [{"cents": 500}]}, 1]),
     (Tags, Tags(tags="a,b"), ["taskq:plain", {"tags": ["a", "b"]}, 1]),
     (Doubled, Doubled(1), ["taskq:plain", {"count": 2}, 1]),
     (Charge | Refund, Refund(cents=1), ["taskq:plain", {"cents": 1}, 0]),
-    (Event, Event(data=b"\xff"), {"data": "/w=="}),
+    (Event, Event(data=b"\xff"), [MARK, {"data": "/w=="}, IS_INCOMPLETE]),
     (list[int], array("i", [1]), [1]),
     (list[Charge], [CardCharge(cents=1)], ["taskq:plain", [{"cents": 1}], 2]),
     (Invoice, Invoice("soon", 1), ["taskq:plain", {"_due": "soon", "price": "1", "parts": []}, 1]),
-    (date, NOW, NOW.isoformat()),
-    (datetime, DAY, str(DAY)),
+    (date, NOW, [MARK, NOW.isoformat(), NEEDS_ANNOTATION]),
+    (datetime, DAY, [MARK, str(DAY), NEEDS_ANNOTATION]),
     (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}, 1]),
     (Any, SimpleNamespace(id=1), {"id": 1}),
     (bytes, "text", ["taskq:plain", "text", 1]),
-    (None, Pen(Dog()), {"animal": {"weight": None}}),
+    (None, Pen(Dog()), [MARK, {"animal": {"weight": None}}, NEEDS_ANNOTATION]),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
-    ("Missing", Charge(cents=1), {"cents": 1}),
-    (dict[str, int], Labelled(), {"ann": 20}),
+    ("Missing", Charge(cents=1), [MARK, {"cents": 1}, NEEDS_ANNOTATION]),
+    (dict[str, int], Labelled(), [MARK, {"ann": 20}, NEEDS_ANNOTATION]),
 ]
 
 

@@ -7,6 +7,7 @@ import pytest
 from taskq.app.arguments import read_result
 from taskq.functions.function import run
 from taskq.typed.codec import CODECS
+from taskq.typed.misfits import is_marked
 from tests.unit.typed.generated import case
 from tests.unit.typed.test_typed_calls import echo
 
@@ -24,7 +25,13 @@ def outcome(seed, annotation, value, codec):
         return "refused"
     ended = run(task.function, spec.payload, spec.headers, None, task.rules)
     assert ended.ok, (seed, annotation, value, ended.error)
-    assert [read_result(ended.result, CODECS[codec], task.rules.types)] == got, seed
+    if is_marked(CODECS[codec].decode_result(ended.result)):
+        # A result in msgpack has no notes, which a date needs in a union with `str`.
+        assert codec == "msgpack", seed
+        with pytest.raises(TypeError, match="would arrive changed"):
+            read_result(ended.result, CODECS[codec], task.rules.types)
+    else:
+        assert [read_result(ended.result, CODECS[codec], task.rules.types)] == got, seed
     if got == [value]:
         return "equal"
     assert task.spec(*got).payload == spec.payload, (seed, value, got)

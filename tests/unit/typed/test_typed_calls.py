@@ -168,7 +168,7 @@ def test_fields_that_were_not_set_stay_so() -> None:
     assert travel(User, User(bornOn=NOW.date()))[0].model_fields_set == {"born"}
 
 
-def test_without_an_annotation_common_types_arrive_as_text() -> None:
+def test_with_any_common_types_arrive_as_text() -> None:
     plain = {"all": [NOW.isoformat(), str(ID), "9.90", "red"]}
     assert travel(Any, {"all": (NOW, ID, Decimal("9.90"), Colour.RED)}) == [plain, plain]
 

@@ -44,11 +44,10 @@ def test_a_named_tuple_does_not_become_another():
         arriving(Charge, Refund(5))
 
 
-def test_an_attribute_that_comes_of_an_init_var_is_named_if_it_changes(caplog):
+def test_an_attribute_that_comes_of_an_init_var_must_not_change():
     assert arriving(Price, Price(100)).gross == 100
-    assert not caplog.records
-    arriving(Price, Price(100, 19))
-    assert "Price.gross is left out" in caplog.text
+    with pytest.raises(Changed, match="gross would be left out"):
+        arriving(Price, Price(100, 19))
 
 
 def test_a_lock_and_an_unvalidated_default_are_no_reason_to_refuse():

@@ -10,12 +10,12 @@ import msgpack
 
 from taskq.functions.failure import describe
 from taskq.messages.steps import WRAPPING_SIZE_MAX, Restart, StepResult
-from taskq.typed.misfits import Anything
-from taskq.typed.shape import Mismatch, whole
+from taskq.typed.misfits import MarkedResult, is_marked
+from taskq.typed.shape import Mismatch
 from taskq.workflows.runs.persistence.size_limits import clear_size_max
 from taskq.workflows.runs.records.history import NOTE
 from taskq.workflows.runs.records.undo_log import Happened
-from taskq.workflows.runs.records.values import Schema, problem_of, schema_of_task
+from taskq.workflows.runs.records.values import Schema, schema_of_task
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -36,7 +36,7 @@ class Ending(NamedTuple):
 
 
 def outcome_note(run: Run, ending: Ending) -> StepResult:
-    """Returns the note for an outcome. Raises TypeError or ValueError if it cannot be stored."""
+    """Returns the note for an outcome. Raises ValueError if it is too large."""
     fields: list[object]
     content = b""
     if ending.how is Happened.RESTARTED:
@@ -78,7 +78,7 @@ def stored_ending(run: Run, how: Happened) -> Ending:
 def _write_result(run: Run, value: object) -> tuple[str, bytes]:
     """Serializes a result, and returns its form and its bytes.
 
-    As for any task, a result that does not fit its annotation is kept as plain data.
+    As for any task, a result that does not fit its annotation is kept as plain data, with its mark.
     """
     if isinstance(value, bytes):
         return _BYTES, value
@@ -87,19 +87,17 @@ def _write_result(run: Run, value: object) -> tuple[str, bytes]:
         return _TYPED, _schema(run).write(value, is_exact=False)
     except Mismatch, TypeError, ValueError:
         pass
-    try:
-        # Convert the value to plain data, regardless of the annotation.
-        data = whole("", Anything(codec.key_types).write, value)
-        return _PLAIN, Schema(codec).write(data, is_exact=False)
-    except Mismatch as mismatch:
-        raise TypeError(f"the result{problem_of(mismatch)}") from None
+    shape = run.definition.rules.types.shape(codec.key_types)
+    return _PLAIN, codec.encode_result(shape.write_result(value, codec.result_flaw))
 
 
 def _read_result(run: Run, form: str, packed: bytes) -> object:
     if form == _BYTES:
         return packed
-    schema = _schema(run) if form == _TYPED else Schema(run.codec.plain)
-    return schema.read(packed, name=None, scalars={})
+    if form == _TYPED:
+        return _schema(run).read(packed, name=None, scalars={})
+    data = run.codec.plain.decode_result(packed)
+    return MarkedResult(data) if is_marked(data) else data
 
 
 def _schema(run: Run) -> Schema:

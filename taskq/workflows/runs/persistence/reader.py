@@ -8,7 +8,7 @@ This module does no I/O. `exchange.py` decides when its requests are sent.
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from taskq.levels import LEVEL_FLOOR
+from taskq.levels import EXACT_VALUES, LEVEL_FLOOR
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     LoadSteps,
@@ -85,6 +85,11 @@ class StepReader:
     def repeats_names(self) -> bool:
         """Whether the workflow may repeat the names of its steps."""
         return self.page is None or self.page.repeats_names
+
+    @property
+    def has_old_conversions(self) -> bool:
+        """Whether the workflow has begun under the conversions of values that 0.6.0 had."""
+        return self.page is not None and not (self.page.exact_values or self._run.is_direct)
 
     @property
     def may_linger(self) -> bool:
@@ -196,6 +201,6 @@ def _reads_without_steps(run: Run) -> bool:
     # A restart encrypts a task that was submitted unencrypted, unless the task has a parent.
     if run.codec.encryption is not None and run.codec.key is None:
         return True
-    # No workflow runs below the floor. A level never decreases, so one read shows the process that
-    # the cluster has reached it.
-    return run.host.level < LEVEL_FLOOR
+    # Below this level, a new workflow must learn that it has the old conversions of values. A level
+    # never decreases, so one read shows the process that the cluster has reached it.
+    return run.host.level < EXACT_VALUES

@@ -14,6 +14,8 @@ stored nevertheless, because its work has been done. These are the cases:
   Reading it fails the task until the annotation is corrected.
 - The value needs a converting annotation, and has none. It is stored in a failed step. Runs get a
   TypeError until the annotation is corrected.
+- The value has no form as data. The failed step records that the work was done. Runs get a
+  TypeError until the function is annotated with `-> None`.
 - The function raises an exception, and no retry is left. Runs get StepFailed.
 
 Data from another program, or from an older version of a class, may lack a field with a *generated
@@ -41,8 +43,7 @@ from taskq.typed.codec import Codec
 from taskq.typed.difference import MASK
 from taskq.typed.misfits import Anything, marked, takes
 from taskq.typed.reading import Reading
-from taskq.typed.shape import Changed, Mismatch, whole
-from taskq.typed.untyped import UNTYPED
+from taskq.typed.shape import Changed, Mismatch, old_conversions, using_old_conversions, whole
 from taskq.warning import warn_once
 from taskq.workflows.runs.errors import StepFailed
 from taskq.workflows.runs.persistence.exchange import out_of_space_result
@@ -74,6 +75,9 @@ _OMISSION = b"\n[...]\n"
 # The bytes that are set aside for that marker.
 _OMISSION_SIZE = 8
 
+# Stored in place of an annotation's name if the value could not be stored.
+_LOST = "(lost)"
+
 # The error for an annotation that was corrected too late. The workflow caught the TypeError and ran
 # more steps, and those steps may have reversed the work of the failed step.
 _TOO_LATE = (
@@ -100,10 +104,7 @@ def schema_of_step(run: Run, function: object, returns: object) -> Schema:
 def success_of(
     run: Run, name: str, value: object, schema: Schema, *, is_strict: bool
 ) -> StepResult:
-    """Returns the result to store for a step that has returned `value`.
-
-    Raises TypeError if the value cannot be stored in any form.
-    """
+    """Returns the result to store for a step that has returned `value`."""
     if inspect.iscoroutine(value):
         value.close()
         text = f"step {name!r}: a coroutine needs step_async in an async workflow"
@@ -132,7 +133,7 @@ def _serialize(value: object, schema: Schema, is_strict: bool) -> tuple[str, byt
     try:
         return STEP, schema.write(value)
     except Mismatch as mismatch:
-        is_plain = not (schema.shape.converts or schema.shape is UNTYPED)
+        is_plain = not (schema.shape.converts or schema.is_untyped)
         if is_strict or not is_plain:
             raise
         if isinstance(mismatch, Changed):  # Reading the value back would change it.
@@ -151,9 +152,18 @@ def _misfit_result(
         f"step {name!r}: its result{problem_of(error)}. Annotate what the function "
         "returns, or pass the type as returns=..."
     )
-    packed = _serialize_misfit(value, schema)
+    with using_old_conversions():
+        packed = _serialize_misfit(value, schema)
     if packed is None:
-        raise run.final(TypeError(f"{text}, or return plain data such as an id")) from None
+        text += ", or return plain data such as an id"
+        if old_conversions.get():
+            raise run.final(TypeError(text)) from None
+        text += (
+            ". The step has run. To continue without its result, annotate it with `-> None` and "
+            "redrive. To run it again, redrive from this step"
+        )
+        lost = run.codec.result(name, STEP, run.codec.plain.encode([_LOST, None]))
+        return lost._replace(error_type=TypeError.__name__, error=text)
     result = run.codec.result(name, STEP, packed)
     if schema.shape.converts:
         return result
@@ -258,6 +268,8 @@ def _corrected_value(run: Run, stored: Step, schema: Schema) -> Any:
     old_title, data = run.steps.value(stored, Schema(schema.codec))
     shape = schema.shape
     has_new_annotation = shape.converts or shape.title != old_title
+    if old_title == _LOST:
+        has_new_annotation = shape.title == "None"
     if not (has_new_annotation and takes(shape, data)):
         raise run.final(TypeError(stored.error))
     # The first run with a corrected annotation checks for later steps. It then stores this note, so

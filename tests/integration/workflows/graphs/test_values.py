@@ -140,7 +140,7 @@ def test_data_that_looks_like_a_result_stays_data(app: taskq.App, work: Work) ->
 def test_a_result_that_the_next_codec_cannot_carry(app: taskq.App, work: Work) -> None:
     @app.task(codec="msgpack")
     def make():
-        return {1: "one"}
+        return {b"key": "one"}
 
     @app.task(name="take")
     def take(value):
@@ -149,7 +149,7 @@ def test_a_result_that_the_next_codec_cannot_carry(app: taskq.App, work: Work) -
     handle = taskq.chain(make, take).submit()
     work()
     assert "The part 'take' cannot be submitted" in error_of(handle)
-    assert "has the key 1 (int), which json cannot carry" in error_of(handle)
+    assert "has the key b'key' (bytes), which json cannot carry" in error_of(handle)
 
 
 def test_a_part_keeps_its_options(app: taskq.App, work: Work) -> None:

@@ -1,0 +1,133 @@
+"""Carries the time zones of datetimes and times, as notes on their texts (see `notes.py`).
+
+The text of a datetime has only its offset from UTC. With that offset alone, "the same time next
+week" would be an hour off after the clocks have changed.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, time, timezone
+from operator import is_
+from typing import Any
+
+from taskq.typed.difference import field_names
+from taskq.typed.notes import NO_NOTE, Note, has_notes, note_of, noted, with_strings
+from taskq.typed.shape import log
+from taskq.warning import warn_once
+
+Moment = datetime | time
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
+
+
+def zone_note(moment: Moment) -> Note:
+    """Returns the note with a value's zone and fold. It is empty if the value's text suffices."""
+    zone = moment.tzinfo
+    if zone is None:
+        return Note(fold=1) if moment.fold else NO_NOTE
+    if type(zone) is timezone:
+        return NO_NOTE
+    # `ZoneInfo` has a key, and dateutil's zones have a file. Those of pytz have neither. They keep
+    # their offset in arithmetic, so the text is enough.
+    name = getattr(zone, "key", None) or getattr(zone, "_filename", "")
+    return Note(zone=name.rpartition("zoneinfo/")[2], fold=moment.fold) if name else NO_NOTE
+
+
+def in_zone(moment: Any, note: Note) -> Any:
+    """Returns a value that was parsed from its text, with the zone and fold of its note."""
+    if not note.zone:
+        return moment.replace(fold=note.fold)
+    import zoneinfo
+
+    try:
+        zone = zoneinfo.ZoneInfo(note.zone)
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
+        text = f"The time zone {note.zone!r:.60} is unknown here, so only its offset arrives."
+        warn_once(log, f"{text} Install the package tzdata.")
+        return moment
+    local = moment.replace(tzinfo=zone, fold=note.fold)
+    if moment.tzinfo is None or local.utcoffset() == moment.utcoffset():
+        return local
+    # The sender has other rules for this zone. The instant matters more than the time of day.
+    return moment.astimezone(zone) if isinstance(moment, datetime) else moment
+
+
+def with_zone_notes(data: object, model: object) -> Any:
+    """Returns the data that a library has written for a model, with the notes of its zones.
+
+    Aliases and serializers hide which text belongs to which field. So a text belongs to the value
+    that it spells, and equal texts are taken in order.
+    """
+    notes: defaultdict[str, deque[Note]] = defaultdict(deque)
+
+    def record(moment: Moment) -> Moment:
+        notes[moment.isoformat()].append(zone_note(moment))
+        return moment
+
+    def add_note(text: str) -> str:
+        waiting = notes.get(_standard_text(text))
+        return noted(text, waiting.popleft()) if waiting else text
+
+    _with_moments(model, record)
+    has_zones = any(note != NO_NOTE for waiting in notes.values() for note in waiting)
+    return with_strings(data, add_note) if has_zones else data
+
+
+def with_zones(model: object, data: object) -> Any:
+    """Returns a model that a library has just read from `data`, with the zones of the notes."""
+    if not has_notes(data):
+        return model
+    notes: defaultdict[str, deque[Note]] = defaultdict(deque)
+
+    def record(text: str) -> str:
+        notes[_standard_text(text)].append(note_of(text))
+        return text
+
+    def add_zone(moment: Moment) -> Any:
+        waiting = notes.get(moment.isoformat())
+        note = waiting.popleft() if waiting else NO_NOTE
+        return in_zone(moment, note) if note.zone or note.fold else moment
+
+    with_strings(data, record)
+    return _with_moments(model, add_zone)
+
+
+def _standard_text(text: str) -> str:
+    """Returns the `isoformat` of the datetime or time that a text spells, or else ""."""
+    if ":" in text:
+        for kind in (datetime, time):
+            with suppress(ValueError):
+                return kind.fromisoformat(text).isoformat()
+    return ""
+
+
+def _with_moments(value: Any, convert: Callable[[Any], Any], owners: tuple[int, ...] = ()) -> Any:
+    """Converts the datetimes and times in a value. Objects with fields are changed in place.
+
+    `owners` are the ids of the objects around the value. An excluded field may refer back to one.
+    """
+    if isinstance(value, datetime | time):
+        return convert(value)
+    if isinstance(value, str | int | float) or id(value) in owners:
+        return value
+    owners = (*owners, id(value))
+    if isinstance(value, (dict, *_COLLECTIONS)):
+        old = list(value.items() if isinstance(value, dict) else value)
+        new = [_with_moments(part, convert, owners) for part in old]
+        return value if all(map(is_, old, new, strict=True)) else _rebuilt(value, new)
+    for name in field_names(value) or ():
+        part = getattr(value, name, None)
+        converted = _with_moments(part, convert, owners)
+        if converted is not part:
+            object.__setattr__(value, name, converted)  # This also works for a frozen class.
+    return value
+
+
+def _rebuilt(collection: Any, parts: list[Any]) -> Any:
+    """Returns a collection of the same class with other members, or with other dict entries."""
+    if isinstance(collection, dict):
+        collection.clear()
+        for key, member in parts:
+            collection[key] = member
+        return collection
+    return getattr(collection, "_make", type(collection))(parts)  # A named tuple has `_make`.
