@@ -128,18 +128,20 @@ def test_a_child_whose_error_a_gather_has_returned_is_redriven(scene):
 
 
 def test_a_child_is_redriven_if_nobody_has_awaited_the_asyncio_task_with_its_error(scene):
+    background = []
+
     async def send_mail():
         await (await scene.task.submit_async("mail")).result()
 
     async def order():
-        background = asyncio.create_task(send_mail())
+        background.append(asyncio.create_task(send_mail()))
         await taskq.sleep_async("pause", 10)
         await scene.step_async("ship")
-        return background.done()
 
     scene.start(order, broken={"mail"})
     scene.broker.advance(10)
     assert scene.run() == "COMPLETED: ship"
+    assert all(isinstance(task.exception(), taskq.TaskFailed) for task in background[-2:])
     assert redrive_all(scene) == {}
     assert scene.effects == ["ship", "mail"]
 
