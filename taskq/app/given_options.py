@@ -25,6 +25,7 @@ from taskq.app.keys import (
     check_names,
     fixed_tags,
     is_name,
+    refuse_templates,
 )
 from taskq.app.options import AppOptions, CallOptions, part_ms
 from taskq.client.calls.moment import duration_ms
@@ -116,6 +117,8 @@ class GivenOptions:
         unknown argument.
         """
         try:
+            for option in MADE_OF_ARGUMENTS:
+                refuse_templates(option, self._values.get(option), arguments)
             values = {**self._values, "tags": check_names(self.tags, arguments)}
         except ValueError as error:
             raise ValueError(f"{title}: {error}") from None
@@ -294,7 +297,7 @@ class GivenOptions:
                 raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is set by the codec")
             spec = self.spec(name="", payload=b"", headers={})
             if self.has_keys:
-                check_keys(self.unique, self.lane, arguments, hidden=self.is_hidden)
+                check_keys(self.unique, self.lane, arguments)
                 # Use dummy values for a key or lane that depends on the arguments.
                 key = self.unique if isinstance(self.unique, str) else "key"
                 lane = self.lane if isinstance(self.lane, str) else "lane"

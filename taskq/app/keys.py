@@ -64,16 +64,10 @@ class LaneArgument:
     argument: str
 
 
-def check_keys(unique: object, lane: object, arguments: Arguments, *, hidden: bool) -> None:
-    """Validates the options `unique` and `lane`. Raises TypeError or ValueError.
-
-    If the arguments are `hidden`, a lane that names one is invalid, because lanes are shown.
-    """
-    _refuse_template("unique", unique, arguments)
-    _refuse_template("lane", getattr(lane, "argument", lane), arguments)
+def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
+    """Validates the options `unique` and `lane`. Raises TypeError or ValueError."""
     if isinstance(unique, list | tuple | set | frozenset):
         for name in unique:
-            _refuse_template("unique", name, arguments)
             arguments.check_name("unique", name)
     elif not (isinstance(unique, str | bool | None) or callable(unique)):
         raise TypeError(
@@ -81,25 +75,23 @@ def check_keys(unique: object, lane: object, arguments: Arguments, *, hidden: bo
         )
     if isinstance(lane, LaneArgument):
         arguments.check_name("lane", lane.argument)
-        if hidden:
-            raise ValueError(
-                f"lane: {lane.argument!r} would show an argument that hide_args hides. To show it,"
-                f" use a function: lane=lambda {lane.argument}: {lane.argument}"
-            )
     elif not callable(lane):
         _lane_text(lane)
 
 
-def _refuse_template(option: str, text: object, arguments: Arguments) -> None:
-    """Raises ValueError for text such as "order-{order_id}", which all calls would share."""
-    if not (isinstance(text, str) and "{" in text):
-        return
-    for name in re.findall(r"\{(\w+)[}.\[:!]", text):
-        if name in arguments.parameters:
-            raise ValueError(
-                f"{option}: {text!r} is not filled in. Write a function: "
-                f"{option}=lambda {name}: f{text!r}"
-            )
+def refuse_templates(option: str, value: object, arguments: Arguments) -> None:
+    """Raises ValueError if a decorator's option has text such as "order-{order_id}".
+
+    The options of a single submit are not checked, because their text may be any data.
+    """
+    for text in as_list(value):
+        fields = re.findall(r"\{(\w+)[}.\[:!]", text) if isinstance(text, str) else []
+        for name in fields:
+            if name in arguments.parameters:
+                raise ValueError(
+                    f"{option}: {text!r} is not filled in. Write a function: {option}=lambda "
+                    f"{name}: f{text!r}. To keep the braces, leave out the f"
+                )
 
 
 class _Argument(NamedTuple):
@@ -389,7 +381,6 @@ def fixed_tags(items: Sequence[Any], arguments: Arguments, *, hidden: bool) -> l
     names an argument is invalid, because it would reveal the value.
     """
     for tag in items:
-        _refuse_template("tags", tag, arguments)
         if hidden and is_name(tag, arguments):
             raise ValueError(
                 f"tags: {tag!r} would show an argument that hide_args hides. To show it, use a "

@@ -111,8 +111,6 @@ class Completion:
         settings = function.settings.changed(changes, function.name)
         if function.is_encrypted:
             self._refuse_keys(settings, "the app encrypts the arguments of which it is made")
-        if settings.is_hidden and self._uses_arguments(settings, "lane"):
-            raise MustBeGiven(["lane"], "it would show a hidden argument")
         if function.is_encrypted or is_hidden:  # A tag would show an argument.
             settings = self._with_fixed_tags(settings)
         if any(self._uses_arguments(settings, option) for option in MADE_OF_ARGUMENTS):

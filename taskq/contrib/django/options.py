@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from taskq.app.arguments import Arguments
-from taskq.app.keys import Tags, check_names, fixed_tags, tags_of_call
+from taskq.app.keys import Tags, check_names, fixed_tags, refuse_templates, tags_of_call
 from taskq.app.options import part_ms
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
@@ -217,6 +217,7 @@ class TaskTags:
         function = partial(task.func, None) if task.takes_context else task.func
         self._arguments = Arguments(self._name, Types(function), JSON)
         self._items = check_names(items_evaluated(getattr(task, "tags", None)), self._arguments)
+        refuse_templates("tags", self._items, self._arguments)
         self.fixed = fixed_tags(self._items, self._arguments, hidden=False)
 
     def of_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:

@@ -135,3 +135,11 @@ def test_short_tasks_run_while_a_batch_fills(shop):
         shop.submit("short", "first")
     shop.client.resume_queue("first")
     assert shop.began(7) == ["short 1"] * 6 + ["batch 5"]
+
+
+def test_hidden_and_visible_tasks_do_not_share_a_batch(shop):
+    for headers in ({}, {"taskq-hide-args": "yes"}) * 2:
+        shop.submit("batch", "first", headers=headers)
+    shop.work()
+    sizes = [int(line.split()[1]) for line in shop.began(2)]
+    assert max(sizes) <= 2

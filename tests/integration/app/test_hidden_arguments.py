@@ -161,35 +161,28 @@ def test_sentry_gets_no_variables(
     assert [CARD in event for event in sentry_events] == [not is_hidden] * 2
 
 
-@pytest.mark.parametrize("option", ["lane", "tags"])
-def test_a_lane_or_tag_cannot_name_a_hidden_argument(app: taskq.App, option: str) -> None:
-    naming: dict[str, Any] = {option: "card"}
-    advice = f"{option}=lambda card"
+def test_a_tag_cannot_name_a_hidden_argument(app: taskq.App) -> None:
+    advice = "tags=lambda card"
     with pytest.raises(ValueError, match=advice):
-        app.task(name="hidden", hide_args=True, **naming)(decline)
-    visible = app.task(name="visible", **naming)(decline)
+        app.task(name="hidden", hide_args=True, tags="card")(decline)
+    visible = app.task(name="visible", tags="card")(decline)
     with pytest.raises(ValueError, match=advice):
         visible.options(hide_args=True)
     with pytest.raises(ValueError, match=advice):
         visible.options(headers=HIDING_HEADERS)
 
 
-def test_a_function_may_show_a_hidden_argument_as_the_lane(app: taskq.App) -> None:
-    charge = app.task(hide_args=True, lane=lambda card: card[:4])(decline)
-    assert charge.spec(CARD).lane == "4111"
-
-
-def test_a_hidden_submit_by_name_must_give_a_lane_that_names_an_argument(
-    broker: Broker, app: taskq.App
+@pytest.mark.parametrize("is_by_name", [False, True])
+def test_a_lane_shows_only_the_argument_that_it_names(
+    broker: Broker, app: taskq.App, is_by_name: bool
 ) -> None:
-    app.task(name="charge", lane="card", tags="card")(decline)
+    app.task(name="charge", hide_args=True, lane="shop")(lambda shop, card: None)
     broker.run(app)
     with taskq.App(broker.url) as caller:
-        hidden = caller.by_name("charge").options(hide_args=True)
-        with pytest.raises(taskq.InvalidRequest, match="lane: must be given"):
-            hidden.submit(CARD)
-        hidden.options(lane="shop").submit(CARD)
-    assert CARD not in everything_shown(broker)
+        (caller if is_by_name else app).submit("charge", "north", CARD)
+    shown = everything_shown(broker)
+    assert "north" in shown
+    assert CARD not in shown
 
 
 def test_a_hidden_child_and_undo_of_a_visible_workflow(broker: Broker, app: taskq.App) -> None:

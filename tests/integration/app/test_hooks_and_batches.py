@@ -165,7 +165,16 @@ def test_a_task_of_a_batch_gets_its_item_of_a_sequence(broker: Broker, returned:
         assert run_batch(broker, app, returned).result(timeout=0) == 7
 
 
-@pytest.mark.parametrize("returned", [{"ann": 7}, {7}, 1, "a", bytearray(1), iter([7]), object()])
+@pytest.mark.parametrize("returned", [7, 0, 2.5, True, "ok"])
+def test_a_task_of_a_batch_gets_a_plain_value_such_as_a_count(
+    broker: Broker, caplog: pytest.LogCaptureFixture, returned: object
+) -> None:
+    with taskq.App(broker.url) as app:
+        assert run_batch(broker, app, returned).result(timeout=0) == returned
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("returned", [{"ann": 7}, {7}, bytearray(1), iter([7]), object()])
 def test_a_batch_result_that_is_no_list_is_refused(broker: Broker, returned: object) -> None:
     with taskq.App(broker.url) as app:
         handle = run_batch(broker, app, returned)

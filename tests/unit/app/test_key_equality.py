@@ -225,13 +225,19 @@ def test_a_template_is_refused_because_all_calls_would_share_it(option):
     advice = f"{option}=lambda customer: f'customer:"
     with pytest.raises(ValueError, match=advice):
         task(sync, **template)
-    with pytest.raises(ValueError, match=advice):
-        task(sync).options(**template)
 
 
-def test_a_fixed_key_may_have_other_braces():
-    key = '{"customer": 7} {other}'
-    assert task(sync).options(unique=key).spec(7).unique == key
+@pytest.mark.parametrize("text", ['{"customer": 7}', "Dear {customer}"])
+def test_the_options_of_one_submit_may_have_any_braces(text):
+    spec = task(sync).options(unique=text, lane=text, tags=text).spec(7)
+    assert spec.unique == text
+    assert spec.lane == text
+    assert spec.tags == [text]
+
+
+def test_a_fixed_tag_may_have_braces_that_name_no_argument():
+    tags = ['filter:{"customer":7}', "route:/orders/{id}"]
+    assert task(sync, tags=tags).spec(7).tags == tags
 
 
 def test_an_optional_keyword_may_be_the_lane():

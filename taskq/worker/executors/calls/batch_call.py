@@ -6,6 +6,7 @@ the individual tasks.
 """
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence, ValuesView
+from numbers import Number
 from typing import Any
 
 import msgpack
@@ -17,8 +18,8 @@ from taskq.limits import HIDE_ARGS_HEADER
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of
 
-# These sequences are single values.
-_TEXTS = (str, bytes, bytearray, memoryview)
+# These sequences are no lists of results.
+_BYTES = (bytes, bytearray, memoryview)
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
@@ -54,8 +55,8 @@ def outcomes_of(ended: Ended, count: int) -> list[Ended]:
 class BatchCall(FunctionCall):
     """A call of a batch function.
 
-    The function receives a list that contains each task's only argument. It returns None, or a list
-    with a result or an exception for each task.
+    The function receives a list that contains each task's only argument. It returns a list with a
+    result or an exception for each task. None, a number or a string is the result of all tasks.
     """
 
     __slots__ = ("_ended", "_members")
@@ -134,7 +135,9 @@ class BatchCall(FunctionCall):
         # A lazy iterator may not have processed the tasks yet, so success could lose work.
         if not (is_kept or has_failures or isinstance(value, Iterator | AsyncIterator)):
             return [None] * count  # nobody reads the value, so it need not match the tasks
-        if isinstance(value, Sequence | ValuesView) and not isinstance(value, _TEXTS):
+        if isinstance(value, Number | str):  # such as a count, or "ok"
+            return [value] * count
+        if isinstance(value, Sequence | ValuesView) and not isinstance(value, _BYTES):
             return list(value)
         raise PayloadError(
             f"A batch function returns None or a list, not {kind_of(value)}. Return one result for"

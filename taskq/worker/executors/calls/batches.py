@@ -19,10 +19,11 @@ import asyncio
 import itertools
 import math
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError
-from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
+from taskq.limits import FRAME_SIZE_MAX, HIDE_ARGS_HEADER, LEASES_PER_WORKER_MAX, LIMITS_HEADER
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.worker.executors.calls.batch_call import as_one, outcomes_of
 from taskq.worker.executors.calls.workload import Workload
@@ -37,9 +38,17 @@ HELD_MAX = LEASES_PER_WORKER_MAX // 2
 PAYLOADS_SIZE_MAX = FRAME_SIZE_MAX
 
 
+class _Kind(NamedTuple):
+    """What all tasks of a batch have in common."""
+
+    name: str
+    # Each task gets the batch's log and exception, so a visible task would show hidden arguments.
+    is_hidden: bool
+
+
 @dataclass(slots=True)
 class _Batch:
-    name: str
+    kind: _Kind
     count_max: int
     # Starts the batch when its wait expires.
     timer: asyncio.TimerHandle
@@ -49,6 +58,10 @@ class _Batch:
     size: int = 0
     # The tokens of the tasks that were told to stop after the batch had started.
     unwanted: set[int] = field(default_factory=set)
+
+    @property
+    def name(self) -> str:
+        return self.kind.name
 
     @property
     def first(self) -> TaskRun:
@@ -74,8 +87,8 @@ class Batches:
         # A name is removed when one of its runs ends.
         self._ranks: dict[str, int] = {}
         self._rank_counter = itertools.count()
-        # The batches that have not started, by task name.
-        self._gathering: dict[str, _Batch] = {}
+        # The batches that have not started.
+        self._gathering: dict[_Kind, _Batch] = {}
         # The batch of each task, whether started or not.
         self._by_token: dict[int, _Batch] = {}
         # The number of batched tasks that have arrived since the last unbatched task.
@@ -107,12 +120,13 @@ class Batches:
             self._pass(run)
             return
         self._streak += 1
-        batch = self._gathering.get(name)
+        kind = _Kind(name, HIDE_ARGS_HEADER in run.task.headers)
+        batch = self._gathering.get(kind)
         if batch is None:
             wait_secs = runnable.rules.batch_wait_ms / 1000
-            timer = asyncio.get_running_loop().call_later(wait_secs, self._start_due, name)
-            batch = _Batch(name, runnable.rules.batch, timer)
-            self._gathering[name] = batch
+            timer = asyncio.get_running_loop().call_later(wait_secs, self._start_due, kind)
+            batch = _Batch(kind, runnable.rules.batch, timer)
+            self._gathering[kind] = batch
         if run.is_extra:
             # The extra slot is tied to this token, and a batch is identified by its first token.
             batch.runs = {run.task.token: run, **batch.runs}
@@ -121,13 +135,13 @@ class Batches:
         batch.size += len(run.task.payload)
         self._by_token[run.task.token] = batch
         if run.is_extra:  # the worker is full and claims nothing, so the batch could not grow
-            self._start(self._gathering.pop(name))
+            self._start(self._gathering.pop(kind))
         elif len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
-            self._start_due(name)
+            self._start_due(kind)
 
-    def _start_due(self, name: str) -> None:
+    def _start_due(self, kind: _Kind) -> None:
         """Starts a batch that is full or has waited long enough. Batches with priority go first."""
-        batch = self._gathering.pop(name)
+        batch = self._gathering.pop(kind)
         if batch.runs:
             self._start_priority_batches(batch.first)
         self._start(batch)
@@ -159,7 +173,7 @@ class Batches:
         slots_left_for_run = self._concurrency - len(self._passed) - len(priority_batches)
         if slots_left_for_run <= 0:
             for batch in sorted(priority_batches, key=lambda batch: self._rank(batch.name)):
-                self._start(self._gathering.pop(batch.name))
+                self._start(self._gathering.pop(batch.kind))
 
     def _has_priority(self, batch: _Batch, run: TaskRun) -> bool:
         """Returns whether a gathering batch should get a slot before `run`."""
@@ -220,7 +234,7 @@ class Batches:
         batch = self._by_token.get(token)
         if batch is None:
             self._executor.stop(token, reason)
-        elif self._gathering.get(batch.name) is batch:
+        elif self._gathering.get(batch.kind) is batch:
             del self._by_token[token]
             batch.size -= len(batch.runs.pop(token).task.payload)
             self._runs.run_ended(token, ended_before_start(reason))
