@@ -48,16 +48,30 @@ def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
     if frame.f_globals.get("__name__", "").startswith("taskq."):
         return
     table = _table_of(frame.f_code)
-    while offset in table.targets:
-        target = table.targets[offset]
-        # From a body, exceptions go to the handler. From a handler, they go to the clean-up block.
-        is_handling = target not in table.handlers
-        clean_up = target if is_handling else table.targets[target]
+    for is_handling, clean_up in table.around(offset):
         clauses = table.clauses.get(clean_up)
         if clauses is not None:
             caught = [_classes(frame, names) or (BaseException,) for names in clauses]
             yield Statement(is_handling, caught, _classes(frame, table.passed.get(clean_up, [])))
-        offset = clean_up  # Leads to the next enclosing statement.
+
+
+def is_in_finally(frame: FrameType) -> bool:
+    """Returns whether a frame is executing a `finally` block, with or without an exception.
+
+    Python compiles the block several times. Only the copy for exceptions is marked as a handler,
+    but all copies have the same position in the source.
+    """
+    if frame.f_globals.get("__name__", "").startswith("taskq."):
+        return False
+    table = _table_of(frame.f_code)
+    positions = list(frame.f_code.co_positions())
+    current = positions[frame.f_lasti // _INSTRUCTION_SIZE]
+    return any(
+        is_handling and clean_up in table.finally_clean_ups
+        for index, position in enumerate(positions)
+        if position == current
+        for is_handling, clean_up in table.around(index * _INSTRUCTION_SIZE)
+    )
 
 
 def discards_result(frame: FrameType) -> bool:
@@ -96,7 +110,26 @@ class _Table:
         # The instructions of each `await` whose result is ignored.
         self.discarding: set[int] = set()
         self._scan(instructions)
+        # The clean-up blocks of the handlers that belong to a `finally`.
+        self.finally_clean_ups = {
+            self.targets[handler]
+            for handler in self.handlers
+            if not self.clauses[self.targets[handler]]
+            and self._opnames[handler + _INSTRUCTION_SIZE] != "WITH_EXCEPT_START"
+        }
         self._opnames.clear()  # The table is cached, and no longer needs these.
+
+    def around(self, offset: int) -> Iterator[tuple[bool, int]]:
+        """Yields a pair for each enclosing statement, innermost first.
+
+        The pair has whether the instruction is in the statement's handler, and its clean-up block.
+        """
+        while offset in self.targets:
+            target = self.targets[offset]
+            # Exceptions go from a body to the handler, and from there to the clean-up block.
+            is_handling = target not in self.handlers
+            offset = target if is_handling else self.targets[target]
+            yield is_handling, offset
 
     def _scan(self, instructions: list[dis.Instruction]) -> None:
         """Finds the `except` clauses and the `await` expressions."""

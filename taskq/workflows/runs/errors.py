@@ -23,8 +23,8 @@ class CancelRequested(TaskqError):
 
     Shielded waits and steps, such as those inside `taskq.shield()`, do not raise it.
 
-    Afterwards, steps, children and waits work only while an exception is being handled, and inside
-    `taskq.shield()`. The task ends as cancelled if the exception leaves the workflow's function.
+    Afterwards, steps, children and waits work only in an `except`, `finally` or `taskq.shield()`
+    block. The task ends as cancelled if the exception leaves the workflow's function.
     """
 
     __module__ = "taskq"

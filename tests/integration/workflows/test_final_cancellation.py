@@ -1,7 +1,7 @@
 """Once a cancellation is raised, only shielded work may begin. Anything else stops the workflow."""
 
 import asyncio
-from contextlib import nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import pytest
 
@@ -211,6 +211,50 @@ def test_the_child_of_a_handler_may_be_awaited_after_the_block(scene):
 
     scene.start(order)
     assert cancel(scene) == "COMPLETED: refund"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_finally_block_runs_after_a_handler_that_returns(scene, is_async):
+    def plain_order():
+        try:
+            go.wait()
+        except taskq.CancelRequested:
+            return scene.step("refund")
+        finally:
+            scene.step("unlock")
+            scene.child("report").result()
+
+    async def async_order():
+        try:
+            await go.wait_async()
+        except taskq.CancelRequested:
+            return await scene.step_async("refund")
+        finally:
+            await scene.step_async("unlock")
+            await (await scene.task.submit_async("report"))
+
+    scene.start(async_order if is_async else plain_order)
+    assert cancel(scene) == "COMPLETED: refund unlock report"
+
+
+def test_a_loop_stops_after_its_finally_block_and_before_a_context_manager(scene):
+    @asynccontextmanager
+    async def paid(month):
+        await scene.step_async(f"charge {month}")
+        yield
+
+    async def subscription():
+        for month in (1, 2):
+            try:
+                async with paid(month):
+                    await taskq.sleep_async(f"month {month}", MONTH)
+            except taskq.TaskqError:
+                continue
+            finally:
+                await scene.step_async(f"audit {month}")
+
+    scene.start(subscription)
+    assert cancel(scene) == "DEAD: charge 1 audit 1"
 
 
 def test_a_parent_rolls_back_although_its_child_catches_the_cancellation(scene, app):
