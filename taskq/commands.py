@@ -643,7 +643,7 @@ class RedriveDead(NamedTuple):
     weight=count_of("task_ids"),
 )
 class DeleteDead(NamedTuple):
-    """Deletes dead tasks."""
+    """Deletes dead tasks. From feature level 7 on, a workflow's descendants are deleted too."""
 
     task_ids: TaskIds
 

@@ -143,7 +143,8 @@ class ActOnTasks(NamedTuple):
     `redrive` makes dead tasks ready again. It also applies to cancelled and expired tasks whose
     arguments were kept.
 
-    `delete` removes tasks that are not running. Waiting tasks are cancelled first.
+    `delete` removes tasks that are not running. Waiting tasks are cancelled first. From feature
+    level 7 on, a workflow's descendants are removed too, once they have ended.
 
     `run_now` makes scheduled and retrying tasks ready. From feature level 7 on, it gives the
     highest priority to the ready tasks in `task_ids`, unless their `lane_concurrency` is 1.

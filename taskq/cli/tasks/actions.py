@@ -219,7 +219,8 @@ def delete_command(client: Client, yes: bool, as_json: bool, **selection_options
     """Delete tasks permanently, with their results.
 
     Waiting tasks are cancelled first. Running tasks are kept, and so are tasks that change their
-    state during the confirmation prompt.
+    state during the confirmation prompt. A workflow's children are deleted too, once they have
+    ended.
     """
     outcome = verbs.delete(client, _selection(client, **selection_options), yes=yes)
     _report_and_exit(outcome, as_json)

@@ -175,7 +175,9 @@ class AsyncActions(ClientPart):
         Action.REDRIVE,
         "Makes dead tasks ready again, as well as cancelled or expired tasks with `keep_args`.",
     )
-    delete = _method(_act, Action.DELETE, "Deletes tasks that are not running, and their results.")
+    delete = _method(
+        _act, Action.DELETE, "Deletes tasks that are not running, with their results and children."
+    )
     run_now = _method(
         _act,
         Action.RUN_NOW,

@@ -522,7 +522,7 @@ def test_a_result_is_never_read_as_another_class(app, work):
 
 
 @pytest.mark.parametrize("how", ["from the start", "with other arguments"])
-def test_a_dead_child_that_a_redrive_has_replaced_never_runs_again(app, work, how):
+def test_a_dead_child_that_a_redrive_has_replaced_never_runs_again(app, broker, work, how):
     charges, amounts = [], [1]
 
     @app.task(max_retries=0)
@@ -538,7 +538,8 @@ def test_a_dead_child_that_a_redrive_has_replaced_never_runs_again(app, work, ho
         amounts.append(2)
         app.client.actions.redrive([handle.id])
     work()
-    app.client.actions.delete([handle.id])
+    broker.advance(8 * 86_400)
+    assert app.client.statuses([handle.id]) == [None]  # Retention has removed the workflow.
     (old,) = app.client.tasks(state="dead")
     with pytest.raises(taskq.RequestRefused, match="would repeat work"):
         app.client.steps.redrive(old.id)
