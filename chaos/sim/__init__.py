@@ -8,7 +8,7 @@ The nodes run their real code. Time, the network and the disks are simulated.
 - A computer with a clock, a disk and a node: `machine`.
 - Client connections and the server: `lines`, `server`.
 - The main workload: `clients`, `caller`, `tasks`.
-- Further workloads with their own checks: `flow/`, `workflows/`.
+- Further workloads with their own checks: `flow/`, `workflows/`, `capacity/`, `deletions`.
 - Invariants: `oracle`, `order`, `checks`, `promises`.
 - Availability: `availability`, `reserve`, `read_errors`, `health`.
 - Faults: `plan`, `faults`, `hunts`, `rivals`, `old_disks`, `slow_applying`.

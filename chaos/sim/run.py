@@ -43,6 +43,7 @@ MUST_HAPPEN = (
     *("refused for retries", "accepted beside retries"),
     *("dead letters kept for their retention", "dead letters redriven and completed"),
     "schedule ran beside a full queue",
+    "workflows deleted",
     *("output compared", "output again", "output gap"),
     *("volume written", "volume deleted", "payloads moved"),
     *("volume torn", "crash between volume and batch"),

@@ -5,6 +5,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 
 from chaos.checkers import violations
@@ -16,6 +17,7 @@ from chaos.sim.capacity.limits import SMALL_SETTINGS
 from chaos.sim.checks import Checks
 from chaos.sim.clients import Actors, Crowd, viewed
 from chaos.sim.clocks import Clock
+from chaos.sim.deletions import DeletionActors, Lineage, frequent_erasure
 from chaos.sim.executors import Executor
 from chaos.sim.fabric import Fabric
 from chaos.sim.faults import Faults
@@ -62,11 +64,12 @@ LAZY_CHANCE = 0.1
 # Of the runs that begin with three nodes, so many have spare ones that join and leave, or begin
 # with one.
 MEMBERS_CHANCE = 0.3
-# The workloads, which seeds have in turn: plain tasks, and those of the folders with these names.
+# The workloads, which seeds have in turn: plain tasks, and those of the modules with these names.
 TASKS, FLOW, WORKFLOWS, CAPACITY = "tasks", "flow", "workflows", "capacity"
+DELETIONS = "deletions"
 LOADS = (
     *(TASKS, FLOW, TASKS, CAPACITY, FLOW, WORKFLOWS),
-    *(TASKS, FLOW, TASKS, TASKS, FLOW, WORKFLOWS),
+    *(TASKS, FLOW, TASKS, DELETIONS, FLOW, WORKFLOWS),
 )
 # The tasks of all but the first have so long to end.
 DRAIN_SECS = 180.0
@@ -139,6 +142,9 @@ class Run:
             self.checks.oracle.judge = self.actors.applied
             for machine in self.machines.values():
                 machine.settings = SMALL_SETTINGS
+        elif load == DELETIONS:
+            self.actors = DeletionActors(world, self._caller, self.checks.oracle.machine)
+            self.checks.oracle.judge = Lineage(world, self.checks.oracle.machine).applied
         self.operator = None
         if founders:
             members = lambda: set(self.checks.oracle.voters.members)  # noqa: E731
@@ -351,6 +357,7 @@ def run_seed(
         slow_applying(world),
         small_log_bound(world),
         pages_without_backlog(world),
+        frequent_erasure(world) if load == DELETIONS else nullcontext(),
     ):
         run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
