@@ -259,6 +259,30 @@ async def test_a_pass_waits_for_a_backup_and_for_free_space(tmp_path, calendar, 
         assert files_with(SECRET, tmp_path) == set()
 
 
+async def test_a_node_without_deletions_keeps_its_whole_log(tmp_path, calendar, monkeypatch):
+    look_count = 0
+    look = erasure.Eraser._look
+
+    async def look_a_day_later(eraser):
+        nonlocal look_count
+        calendar.pass_delay()
+        await look(eraser)
+        look_count += 1
+
+    monkeypatch.setattr(erasure.Eraser, "_look", look_a_day_later)
+    async with running(tmp_path, retention_size_max=0, **COMPACTING) as (node, client):
+        await submit(client, 1, SECRET, 100)
+        await do(client, commands.CancelTask(task_id(1)))
+        await do(client, commands.Retain())
+        await idle_hours(client)
+        await written(node)
+        looks_before = look_count
+        await until_async(lambda: look_count >= looks_before + 3)
+
+        assert node.machine.is_final(task_id(1)) is None
+        assert core_of(node).log.first_index == 1
+
+
 async def test_an_idle_leader_adds_time_marks_once_something_was_deleted(tmp_path):
     async with running(tmp_path, dedup_window_ms=0) as (node, client):
         machine = node.machine

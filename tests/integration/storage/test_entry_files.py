@@ -113,6 +113,16 @@ def test_truncated_entries_are_replaced(log, tmp_path):
     assert stored_entries(tmp_path) == replacements[2:]
 
 
+def test_truncated_entries_keep_no_file(log, tmp_path):
+    small_entries = [(index, 2, b"x") for index in range(3, 6)]
+    log.write(LogBatch(truncate_from=3, entries=small_entries, term=2))
+    log.write(LogBatch(drop_below=3))
+    log.write(LogBatch())
+    assert not files(tmp_path)
+    log.close()
+    assert stored_entries(tmp_path) == small_entries
+
+
 def test_a_rebase_deletes_the_files(log, tmp_path):
     log.write(LogBatch(rebase=[(20, 1, b"x"), (21, 1, b"y")]))
     assert not files(tmp_path)

@@ -1,5 +1,6 @@
 """When the log may forget, and what it never may."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -60,3 +61,22 @@ def test_two_entries_stay_at_or_below_the_state(
     start = Checkpoints(0, size, 0).due(1, log, min(written, log.last))
     if start is not None:
         assert first < start <= written - 1
+
+
+@pytest.mark.parametrize(
+    ("written", "needed", "held", "last_droppable"),
+    [
+        (5_000, None, None, 4_998),
+        (3_000, None, None, 2_998),
+        (5_000, 20, None, 18),
+        (5_000, None, 9, 7),
+    ],
+    ids=["all is written", "the state is behind", "a member is behind", "a snapshot is arriving"],
+)
+def test_erasure_may_drop_the_tail_but_no_entry_that_is_needed(
+    written: int, needed: int | None, held: int | None, last_droppable: int
+) -> None:
+    checkpoints = Checkpoints(300, 1 << 40, 0, lambda: held, lambda: needed)
+    log = Log(1, 5_000)
+    assert checkpoints.may_drop(log, written, last_droppable)
+    assert not checkpoints.may_drop(log, written, last_droppable + 1)

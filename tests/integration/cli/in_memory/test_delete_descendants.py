@@ -1,0 +1,62 @@
+"""Deleting workflows together with their children."""
+
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from taskq import App, TaskFailed, chain
+from taskq.cli.tasks import verbs
+from taskq.testing import Broker
+
+
+@pytest.fixture
+def app(broker: Broker) -> Any:
+    """An app with a dead workflow for each of the customers 7 and 8, each with two children."""
+    with App(broker.url) as app:
+
+        @app.task(name="label")
+        def label(address: str) -> str:
+            return address
+
+        @app.task(name="mail", max_retries=0)
+        def mail(address: str) -> None:
+            raise ConnectionError("503")
+
+        @app.workflow(name="order", tags=["customer"], max_retries=0)
+        def order(customer: int) -> None:
+            chain(label.spec("Main Street"), label).submit().result()
+            with suppress(TaskFailed):
+                mail.submit("Main Street").result()
+            raise ValueError("no paper")
+
+        order.submit(7)
+        order.submit(8)
+        broker.run(app)
+        yield app
+
+
+def names_of_tasks(app: App) -> list[str]:
+    return sorted(task.name for task in app.client.tasks())
+
+
+def test_a_deletion_by_tag_takes_the_children_and_graphs_of_that_customer(
+    app: App, taskq: Any
+) -> None:
+    before = names_of_tasks(app)
+
+    assert taskq("delete", "--tag", "customer:7", "--yes").exit_code == 0
+
+    assert sorted(names_of_tasks(app) * 2) == before
+
+
+def test_a_listed_child_that_goes_with_its_workflow_counts_as_deleted(
+    app: App, taskq: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(verbs, "_CHUNK_COUNT", 1)
+
+    result = taskq("dead", "delete", "--all", "--yes")
+
+    assert result.exit_code == 0
+    assert "4 tasks deleted" in result.stdout
+    assert names_of_tasks(app) == []
