@@ -103,8 +103,8 @@ persistence:
   # Minimum free disk space. Below it, requests that add data are refused; tasks can still
   # complete and expire. Allowed: a size from 0 to 1TiB, such as 1048576 or 1MiB.
   #disk_reserve_bytes: 256MiB
-  # Compact the data periodically to reclaim the space of deleted tasks. Allowed: true or
-  # false.
+  # Compact the data periodically, to reclaim the space of deleted tasks and erase them.
+  # Allowed: true or false.
   #auto_compact: true
   # Longest time between compactions. Allowed: a number from 1 to 31536000 (seconds).
   #compact_interval_secs: 3600
