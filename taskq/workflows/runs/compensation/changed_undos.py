@@ -36,8 +36,8 @@ _ADVICE = (
 class _Group:
     """The declarations that a caller has made since its last step or child."""
 
-    # The task name of each.
-    tasks: list[str] = field(default_factory=list)
+    # How many have each function and follow each wait, apart from those that cover earlier work.
+    counts: Counter[tuple[str, int]] = field(default_factory=Counter)
     held: list[Held] = field(default_factory=list)
 
 
@@ -71,7 +71,9 @@ class ChangedUndos:
         """Records any declaration, before it is matched."""
         if self._places:
             self._has_news = True
-            self._group().tasks.append(declaration.name)
+            if not declaration.covered_step:
+                last_wait = self._run.cancel.caller().last_wait
+                self._group().counts[function_of(declaration.name), last_wait] += 1
 
     def found(self, undo: Undo) -> None:
         """Records that the code has declared a stored undo."""
@@ -89,7 +91,9 @@ class ChangedUndos:
         run = self._run
         caller = run.cancel.caller()
         place = self._trail_of(caller), run.steps.position, caller.last_wait
-        held = Held(declared, task, *place, declared.declaration.covered_step)
+        held = Held(
+            declared, task, *place, run.steps.is_replaying, declared.declaration.covered_step
+        )
         self._held.append(held)
         self._group().held.append(held)
         return True
@@ -102,7 +106,9 @@ class ChangedUndos:
         stored = run.history.steps.get(name)
         made = LAST if stored is None else stored.made
         caller = run.cancel.caller()
-        self._trails[caller] = Trail(made, self._trail_of(caller).up_to(made - 1))
+        self._trails[caller] = Trail(
+            made, run.steps.position, self._trail_of(caller).up_to(made - 1)
+        )
         # The work of a declaration may begin in an asyncio task that its caller has created.
         declarer: Caller | None = caller
         while declarer is not None:
@@ -117,10 +123,9 @@ class ChangedUndos:
                 raise Suspended
 
     def _close(self, group: _Group, name: str, made: int, caller: Caller) -> None:
-        counts = Counter(map(function_of, group.tasks))
         for held in group.held:
             held.next_made = made
-            held.has_neighbour = counts[held.function] > 1
+            held.has_neighbour = group.counts[held.function, held.last_wait] > 1
             if made == LAST and caller.last_wait == held.last_wait:
                 held.new_work = name
                 if held.covered_step == self._run.undos.shields.first_step():

@@ -36,10 +36,19 @@ _made_of = attrgetter("made")
 
 
 class Trail(NamedTuple):
-    """The work that a caller has reached, newest first. `made` is `LAST` for new work."""
+    """The work that a caller has reached, newest first."""
 
+    # `LAST` for new work.
     made: int = 0
+    # The run's position when the caller reached the work.
+    position: int = 0
     earlier: Trail | None = None
+
+    @property
+    def start(self) -> int:
+        """The number of the last event that certainly precedes the newest work."""
+        previous = 0 if self.earlier is None else self.earlier.made
+        return max(previous, self.position) if self.position < self.made else previous
 
     def up_to(self, made: int) -> Trail:
         """Leaves out the work that was stored after `made`, as it is if a deploy inserts it."""
@@ -60,13 +69,15 @@ class Held:
     trail: Trail
     position: int
     last_wait: int
+    # Whether an earlier run has passed its place.
+    is_replayed: bool
     # The first step of its `shield()` block, if it reverses that block's earlier work.
     covered_step: str
     # The `made` of the next work, or `LAST` unless that is stored.
     next_made: int = LAST
     # The name of the next work, if that is new and no wait precedes it.
     new_work: str = ""
-    # Whether the code declares another undo of its task between the same steps.
+    # Whether the code declares another undo of its task between the same steps and waits.
     has_neighbour: bool = False
 
     @property
@@ -233,32 +244,22 @@ class UndoPlaces:
         orphans = self._orphans.of(held.function)
         if not orphans:
             return False
-        if held.covered_step:
-            return self._has_rival_in_block(held)
-        if held.next_made < LAST:  # A deploy has either added the declaration, or moved it here.
-            return True
-        newest = orphans[-1]
-        if newest.made < held.last_wait:
-            return False
-        if not held.new_work:  # It may be the orphan, moved behind its work.
-            return True
-        return not (self._is_passed(newest, held) or self._is_for_other_item(newest, held))
-
-    def _has_rival_in_block(self, held: Held) -> bool:
-        """Does the same as `has_rival` for a declaration that follows its work."""
+        if held.is_replayed or (held.next_made < LAST and not held.covered_step):
+            return True  # A deploy has either added the declaration, or moved it here.
+        if held.new_work and not held.covered_step:
+            newest = orphans[-1]
+            return not (self._is_passed(newest, held) or self._is_for_other_item(newest, held))
+        # The declaration follows its work. A deploy may have moved it there from before that work.
         first = self._run.history.steps.get(held.covered_step)
-        block_made = LAST if first is None else first.made
-        after = held.trail.up_to(block_made - 1).made
-        for orphan in self._orphans.between(held.function, after, LAST):
-            if orphan.covered_step == held.covered_step:
-                return True
-            if orphan.covered_step in self._run.steps.used or orphan.made < held.last_wait < LAST:
-                continue  # It is for other work.
-            if next(self._work_after(orphan.made), None) == first:
-                return True
-            if not self._is_passed(orphan, held):
-                return True
-        return False
+        work = held.trail if first is None else held.trail.up_to(first.made)
+        after = work.start
+        if held.last_wait < work.made or not held.covered_step:
+            after = max(after, held.last_wait)
+        candidates = self._orphans.between(held.function, after, LAST)
+        return any(
+            orphan.covered_step in ("", held.covered_step) or not self._is_passed(orphan, held)
+            for orphan in candidates
+        )
 
     def _is_passed(self, orphan: Placed, held: Held) -> bool:
         """Returns whether the code had left an orphan's place before it made a declaration."""
@@ -270,7 +271,7 @@ class UndoPlaces:
         # Work that a deploy has inserted before the orphan is newer than it, too.
         if orphan.undo.serial < self._newest_declared_serial:
             return True
-        if orphan.covered_step in run.steps.used:
+        if orphan.covered_step:  # Its work precedes it.
             return True
         following = next(self._work_after(orphan.made), None)
         is_reached = following is not None and following.name in run.steps.used

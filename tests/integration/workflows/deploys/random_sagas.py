@@ -161,6 +161,8 @@ class Saga:
         status = self.handle.status()
         if twice := [name for name, count in (self.works | self.refunds).items() if count > 1]:
             return f"twice: {twice}"
+        if status.state is taskq.TaskState.DEAD and "TaskCancelled" in status.reason:
+            return "right"  # The deploy has put a shield around a child that was just cancelled.
         if status.state is taskq.TaskState.DEAD:
             return "stopped" if "has other arguments" in status.reason else status.reason
         if lost := self.declared & self.works.keys() - self.refunds.keys():
