@@ -73,8 +73,8 @@ class CallOptions(AppOptions, SubmitOptions):
         default=None,
     )
     check_arguments: bool = option(
-        "In a workflow, False gives the nth submit under a repeated name the nth child, whatever"
-        " its arguments. It has no effect on a spec.",
+        "In a workflow, False declares that a child or an undo is the stored one, although a deploy"
+        " has changed its arguments. The nth call gets the nth.",
         default=True,
     )
 

@@ -10,9 +10,8 @@ declaration is *held* until the code shows what it is. It then has one of three 
 Nothing records a pair. Every run finds it again. `undo_places.py` compares the places.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from taskq.messages.steps import Restart
@@ -30,15 +29,7 @@ _ADVICE = (
     "If it reverses the same work, give it options(check_arguments=False). Otherwise declare the "
     "stored undo ahead of it. Then redrive the task."
 )
-
-
-@dataclass
-class _Group:
-    """The declarations that a caller has made since its last step or child."""
-
-    # How many have each function and follow each wait, apart from those that cover earlier work.
-    counts: Counter[tuple[str, int]] = field(default_factory=Counter)
-    held: list[Held] = field(default_factory=list)
+_NO_TRAIL = Trail()
 
 
 class ChangedUndos:
@@ -60,7 +51,11 @@ class ChangedUndos:
         self._has_news = False
         # The paired declarations, by the serials of their undos.
         self._pairs: dict[int, Held] = {}
-        self._groups: dict[Caller, _Group] = {}
+        # Each caller's declarations since its last step or child, as their task names and the
+        # caller's last wait. Those that cover earlier work are left out.
+        self._recent: defaultdict[Caller, list[tuple[str, int]]] = defaultdict(list)
+        # Each caller's held declarations since that step or child.
+        self._recent_held: defaultdict[Caller, list[Held]] = defaultdict(list)
         self._trails: dict[Caller, Trail] = {}
         # Whether a declaration has stopped the run.
         self.has_stopped = False
@@ -69,11 +64,10 @@ class ChangedUndos:
 
     def count_in(self, declaration: Declaration) -> None:
         """Records any declaration, before it is matched."""
-        if self._places:
-            self._has_news = True
-            if not declaration.covered_step:
-                last_wait = self._run.cancel.caller().last_wait
-                self._group().counts[function_of(declaration.name), last_wait] += 1
+        self._has_news = True
+        if not declaration.covered_step and self._places:
+            caller = self._run.cancel.caller()
+            self._recent[caller].append((declaration.name, caller.last_wait))
 
     def found(self, undo: Undo) -> None:
         """Records that the code has declared a stored undo."""
@@ -95,11 +89,11 @@ class ChangedUndos:
             declared, task, *place, run.steps.is_replaying, declared.declaration.covered_step
         )
         self._held.append(held)
-        self._group().held.append(held)
+        self._recent_held[caller].append(held)
         return True
 
     def work_reached(self, name: str) -> None:
-        """Records that the code has reached a step or child, which ends the caller's group."""
+        """Records that the code has reached a step or child, which follows the recent undos."""
         if not (self._places or self._held):
             return
         run = self._run
@@ -112,9 +106,9 @@ class ChangedUndos:
         # The work of a declaration may begin in an asyncio task that its caller has created.
         declarer: Caller | None = caller
         while declarer is not None:
-            group = self._groups.pop(declarer, None)
-            if group is not None and group.held:
-                self._close(group, name, made, caller)
+            recent = self._recent.pop(declarer, [])
+            if declarer in self._recent_held:
+                self._precede(self._recent_held.pop(declarer), recent, name, made)
             declarer = declarer.creator
         if stored is None and run.undos.commit is not None and not run.cancel.number:
             # Once the commit has begun, a stop would leave it in doubt.
@@ -122,25 +116,24 @@ class ChangedUndos:
             if self.has_stopped:
                 raise Suspended
 
-    def _close(self, group: _Group, name: str, made: int, caller: Caller) -> None:
-        for held in group.held:
+    def _precede(
+        self, all_held: list[Held], recent: list[tuple[str, int]], name: str, made: int
+    ) -> None:
+        """Records which work follows some held declarations."""
+        last_wait = self._run.cancel.caller().last_wait
+        counts = Counter((function_of(task), wait) for task, wait in recent)
+        for held in all_held:
             held.next_made = made
-            held.has_neighbour = group.counts[held.function, held.last_wait] > 1
-            if made == LAST and caller.last_wait == held.last_wait:
+            held.has_neighbour = counts[held.function, held.last_wait] > 1
+            if made == LAST and last_wait == held.last_wait:
                 held.new_work = name
                 if held.covered_step == self._run.undos.shields.first_step():
                     held.covered_step = ""  # Its block goes on, so it may precede its work.
 
-    def _group(self) -> _Group:
-        caller = self._run.cancel.caller()
-        if caller not in self._groups:
-            self._groups[caller] = _Group()
-        return self._groups[caller]
-
     def _trail_of(self, caller: Caller | None) -> Trail:
         while caller is not None and caller not in self._trails:
             caller = caller.creator
-        return Trail() if caller is None else self._trails[caller]
+        return _NO_TRAIL if caller is None else self._trails[caller]
 
     # --- deciding ---------------------------------------------------------------------------------
 
@@ -210,13 +203,10 @@ class ChangedUndos:
         If the workflow is ending, no work follows the others, so the same holds for them.
         """
         ready = [held for held in self._held if held.is_for_stored_work or is_ending]
-        if not ready:
-            return
-        removed_work = self._places.removed_work()
         paired = set()
         # The places of asyncio tasks overlap. This order finds as many pairs as possible.
         for held in sorted(ready, key=lambda held: held.next_made):
-            if undo := self._places.pair(held, removed_work):
+            if undo := self._places.pair(held):
                 self._pairs[undo.serial] = held
                 self._declared[undo.serial] = held.declared.index
                 paired.add(held)

@@ -201,16 +201,26 @@ class UndoPlaces:
 
     # --- pairs ------------------------------------------------------------------------------------
 
-    def removed_work(self) -> list[int]:
-        """Returns the `made` of each piece of stored work that the code has not reached."""
-        used = self._run.steps.used
-        return [step.made for step in self._work if step.name not in used]
+    @cached_property
+    def _unreached_work(self) -> list[Step]:
+        """A copy of `_work`, from which `_last_skipped_work` deletes what the code has reached."""
+        return self._work.copy()
 
-    def pair(self, held: Held, removed_work: list[int]) -> Undo | None:
+    def _last_skipped_work(self, before: int) -> int:
+        """Returns the `made` of the newest unreached work before an event, or 0."""
+        work = self._unreached_work
+        count = bisect_left(work, before, key=_made_of)
+        while count and work[count - 1].name in self._run.steps.used:
+            count -= 1
+            del work[count]
+        return work[count - 1].made if count else 0
+
+    def pair(self, held: Held) -> Undo | None:
         """Returns the orphan at the place of a declaration, which ceases to be an orphan."""
         after = self._start_of_place(held)
-        if held.next_made < LAST and (count := bisect_left(removed_work, held.next_made)):
-            after = max(after, removed_work[count - 1])  # An earlier orphan may be for that work.
+        if held.next_made < LAST:
+            # An orphan may belong to work that a deploy has removed.
+            after = max(after, self._last_skipped_work(held.next_made))
         for orphan in self._orphans.between(held.function, after, held.next_made):
             is_alike = orphan.undo.always == held.declared.declaration.always
             if is_alike and orphan.covered_step == held.covered_step:
@@ -244,11 +254,11 @@ class UndoPlaces:
         orphans = self._orphans.of(held.function)
         if not orphans:
             return False
-        if held.is_replayed or (held.next_made < LAST and not held.covered_step):
-            return True  # A deploy has either added the declaration, or moved it here.
         if held.new_work and not held.covered_step:
             newest = orphans[-1]
             return not (self._is_passed(newest, held) or self._is_for_other_item(newest, held))
+        if held.is_replayed or (held.next_made < LAST and not held.covered_step):
+            return True  # A deploy has either added the declaration, or moved it here.
         # The declaration follows its work. A deploy may have moved it there from before that work.
         first = self._run.history.steps.get(held.covered_step)
         work = held.trail if first is None else held.trail.up_to(first.made)
