@@ -2,6 +2,7 @@
 
 import queue
 import threading
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -198,6 +199,29 @@ def test_a_tool_that_rejects_its_call_has_its_change_recorded(ai, app, broker):
     seller = Seller(ai, app, broker, Shop, change)
     seller.wake()
     assert "`deps.cart`" in error_of(seller.handle)
+
+
+def test_a_tool_that_fails_has_its_change_recorded(ai, app, broker):
+    agent = ai.agent(ai.Script([("count", {})], "Done."), deps_type=Case)
+
+    @agent.tool
+    def count(context: ai.RunContext[Case]) -> None:
+        context.deps.order += 1
+        raise taskq.NoRetry("no space")
+
+    @app.workflow
+    async def answer():
+        case = Case(0)
+        with suppress(taskq.StepFailed):
+            await agent.run("Hello", deps=case)
+        await go.wait_async()
+        return case.order
+
+    handle = answer.submit()
+    broker.run(app)
+    go.send(handle)
+    broker.run(app)
+    assert "`deps.order`" in error_of(handle)
 
 
 def test_a_change_does_no_harm_without_a_replay(ai, app, broker):
