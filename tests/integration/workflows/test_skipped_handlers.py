@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import pytest
 
 import taskq
+from taskq.functions.interruption import await_within
 from tests.integration.workflows.conftest import error_of
 from tests.integration.workflows.scene import go
 
@@ -378,6 +379,21 @@ def test_the_advice_does_not_repeat_what_another_asyncio_task_has_done_since(sce
     assert redrive_with_fix(scene) == "DEAD: mark charge"
     assert scene.redrive() == "DEAD: mark charge"
     assert follow_advice(scene) == "COMPLETED: mark charge ship"
+
+
+def test_a_soft_timeout_is_not_stored(scene):
+    async def order():
+        try:
+            if not scene.is_deployed:
+                await await_within(1, asyncio.sleep(600))
+            await scene.step_async("ship")
+        except taskq.SoftTimeout:
+            await scene.step_async("refund")
+            raise
+
+    assert scene.start(order) == "DEAD: refund"
+    assert redrive_with_fix(scene) == "DEAD: refund"
+    assert scene.handle.status().redrive_from == "refund"
 
 
 def test_a_failed_child_is_redriven_beside_a_handler_that_waits(scene):

@@ -19,6 +19,7 @@ import asyncio
 import logging
 import re
 import shlex
+import sys
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -96,6 +97,8 @@ class Handlers:
 
     def call_reached(self, name: str) -> None:
         """Records that the code has reached a step, child or wait, whether stored or new."""
+        if not self._visits and self._run.conductor is None and sys.exception() is None:
+            return  # A shortcut for the replay of a plain function.
         handling = self._handling()
         if handling is None:
             if self._visits:
@@ -114,7 +117,7 @@ class Handlers:
         If the worker is stopping the run, raises the handled exception instead. The next run will
         continue before the handler, as after a crash.
         """
-        handling = self._handling() if self._visits else None
+        handling = self._handling()
         if handling is None:
             return
         for cause in causes(handling.error):
@@ -151,14 +154,14 @@ class Handlers:
 
     def _is_replayed(self, error: BaseException) -> bool:
         """Returns whether an exception comes from the history, so that every run raises it."""
-        is_stored = self._run.final_errors.is_stored
-        return all(
-            any(
-                is_stored(cause) or type(cause) is CancelRequested
-                for cause in explicit_causes(leaf)
-            )
-            for leaf in leaves(error)
-        )
+        return all(any(map(self._is_stored, explicit_causes(leaf))) for leaf in leaves(error))
+
+    def _is_stored(self, error: BaseException) -> bool:
+        # A replay repeats asyncio's timeouts and cancellations, but not the subclass SoftTimeout.
+        origin = error.__context__ if isinstance(error, TimeoutError) else error
+        if type(origin) is asyncio.CancelledError or type(error) is CancelRequested:
+            return True
+        return self._run.final_errors.is_stored(error)
 
     def _leave_handlers(self) -> None:
         """Closes the handlers that have ended. The caller is outside of any handler."""
