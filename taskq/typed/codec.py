@@ -17,6 +17,7 @@ The notes on a value (see `notes.py`) are stored where an ordinary parser skips 
 import json
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -248,6 +249,18 @@ def codec_of(content_type: str | None) -> Codec | None:
         return JSON
     exact_match = _BY_CONTENT_TYPE.get(content_type)
     return exact_match or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
+
+
+def bare_result(packed: bytes) -> bytes:
+    """Returns a result in any format for display, without its notes and silent marks."""
+    with suppress(ValueError):
+        flags = _JSON_FLAGS.get(packed[-_JSON_MARK_SIZE:])
+        if flags in SILENT_FLAGS or packed.endswith(_JSON_NOTES_END):
+            JSON.decode(packed)  # A raw result may end with the same bytes by chance.
+            return packed.rstrip(b" \t")
+        if packed.startswith(MARK.encode(), 2):
+            return MSGPACK.encode(MSGPACK.decode(packed))
+    return packed
 
 
 def json_data(value: object, where: str) -> Any:

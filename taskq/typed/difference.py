@@ -10,7 +10,7 @@ NaN and for classes without `__eq__`, and it is true for named tuples of differe
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Set
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, auto
@@ -19,12 +19,15 @@ from pathlib import PurePath
 from typing import Any, NamedTuple, get_args, get_origin
 
 from taskq.primitives.exact import exact
+from taskq.typed.declarations import declared_annotations
 from taskq.typed.shape import Changed, kind_of, log, old_conversions
 from taskq.warning import warn_once
 
 # The types of decoded JSON data.
 PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
 _COLLECTIONS = (list, tuple, deque, Set)
+# These annotations say nothing about the classes of a value or of its members.
+_INCOMPLETE = (dict, list, tuple, set, frozenset, Mapping, object, Hashable)
 _ABSENT = object()
 # The string that pydantic writes in place of a secret.
 MASK = "**********"
@@ -256,7 +259,7 @@ def _compare_records(
                 change = Change.DEFAULT
             elif name in fields and _loses_annotated_class(difference, fields[name]):
                 change = Change.CLASS
-            elif name in set_by_sender and name in fields and _flattens(difference, fields[name]):
+            elif name in set_by_sender and _flattens(difference, sent, name):
                 change = Change.FLATTENED
             yield difference._replace(change=change, field=difference.field or field)
 
@@ -267,19 +270,22 @@ def _has_generated_default(model: object, name: str) -> bool:
     return getattr(declared.get(name), "default_factory", None) not in (None, list, dict, set)
 
 
-def _flattens(difference: Difference, field: Any) -> bool:
-    """Returns whether a pydantic field flattens a value, without asking for plain data."""
+def _flattens(difference: Difference, record: object, name: str) -> bool:
+    """Returns whether the field `name` flattens a value, without asking for plain data."""
     if difference.change is not Change.FORM or difference.field or not is_flattened(difference):
         return False
-    return _mentions(field.annotation, type(difference.sent)) or _is_incomplete(field.annotation)
+    annotation = getattr(_model_fields(record).get(name), "annotation", None)
+    for owner in type(record).__mro__:
+        annotation = annotation or declared_annotations(owner).get(name)
+    return _mentions(annotation, type(difference.sent)) or _is_incomplete(annotation)
 
 
 def _is_incomplete(annotation: object) -> bool:
-    """Returns whether an annotation has a container without the types of its members."""
+    """Returns whether an annotation has a part that names no class, such as a bare `dict`."""
     arguments = get_args(annotation)
     if arguments:
         return any(map(_is_incomplete, arguments))
-    return (get_origin(annotation) or annotation) in (dict, list, tuple, set, frozenset, Mapping)
+    return (get_origin(annotation) or annotation) in _INCOMPLETE
 
 
 def _loses_annotated_class(difference: Difference, field: Any) -> bool:

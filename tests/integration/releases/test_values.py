@@ -1,4 +1,4 @@
-"""A generated value that a release carried is still carried, with the same bytes.
+"""A generated value that a release carried is still carried, with the same bytes apart from notes.
 
 If releases disagree, the latest one that carried it counts. For other values: VALUE_SEEDS=0:20000.
 """
@@ -31,6 +31,11 @@ CORRECTED = {
     "a validator": lambda sent, came: "Doubling" in sent,
     # Infinity arrived as None.
     "is inf": lambda sent, came: sent.count("inf") > came.count("inf"),
+    # A date, decimal or enum arrived as text or a number.
+    "but would arrive as a": lambda sent, came: sent != came,
+    "would arrive as its value": lambda sent, came: sent != came,
+    # The class's own serializer changed the value.
+    "without loss": lambda sent, came: sent != came,
     # Two keys of a dict became one.
     "two keys": lambda sent, came: sent.count(": ") > came.count(": "),
 }
@@ -66,17 +71,18 @@ def breaks(earlier, later):
             errors = [one[seed][way].get("error", "") for one in (earlier[-1], later)]
             if way == "argument" and "Union" in seen["case"] and all(map(AMBIGUOUS.search, errors)):
                 continue
-            # Such an argument is refused, and such a result is returned as plain data.
+            if not was["equal"] and now.get("bytes") == was["bytes"]:
+                continue  # A note has corrected the value.
+            # Such an argument is refused, and reading such a result raises.
             refusal = now.get("error", "") if way == "argument" else ""
             is_plain = any(mark in now.get("bytes", "") for mark in ("taskq:plain", r"\t \t"))
             is_corrected = any(
                 (is_plain or text in refusal) and was_wrong(seen["sent"], was["came"])
                 for text, was_wrong in CORRECTED.items()
             )
+            is_corrected |= way == "result" and ": the result" in now.get("error", "")
             is_corrected |= is_plain and "Union" in seen["case"]  # another member had read it
-            # Below a decorator without `functools.wraps`, annotations had no effect.
-            is_typed_now = seen["case"].startswith("bare") and now.get("bytes") == was["bytes"]
-            if was["equal"] or not (is_corrected or is_typed_now):
+            if was["equal"] or not is_corrected:
                 yield f"{seed} {way} {seen['case']}\n    was {was}\n    now {now}"
 
 

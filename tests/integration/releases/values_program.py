@@ -12,6 +12,8 @@ import logging
 import sys
 from random import Random
 
+import msgpack
+
 import taskq
 from taskq.testing import Broker
 from tests.unit.typed.generated import case
@@ -58,9 +60,18 @@ def define(app, seed, annotation, value, seen):
     ]
 
 
+def without_notes(packed, codec):
+    """The bytes as a release would have written them. Old marks are kept."""
+    if codec == "msgpack":
+        return msgpack.packb(msgpack.unpackb(packed, strict_map_key=False))
+    is_marked = packed[-5:].startswith(b"\t \t")
+    return packed if is_marked else packed.rstrip()
+
+
 def travel(app, take, give, value, seen):
+    codec = seen["case"].split()[1]
     try:
-        payload = take.spec(value).payload
+        payload = without_notes(take.spec(value).payload, codec)
         take.submit(value).result(timeout=60)
         seen["argument"]["bytes"] = repr(payload)
     except Exception as error:  # noqa: BLE001 - it is the outcome
@@ -68,7 +79,7 @@ def travel(app, take, give, value, seen):
     try:
         handle = give.submit()
         came = handle.result(timeout=60)
-        stored = app.client.result(handle.id)
+        stored = without_notes(app.client.result(handle.id), codec)
         seen["result"] = {"came": repr(came), "equal": came == value, "bytes": repr(stored)}
     except Exception as error:  # noqa: BLE001 - it is the outcome
         seen["result"]["error"] = str(error)

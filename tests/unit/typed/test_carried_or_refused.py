@@ -199,6 +199,10 @@ class Reminder(pydantic.BaseModel):
     note: Any = None
 
 
+class Parcel(msgspec.Struct):
+    details: dict
+
+
 class Memo(pydantic.BaseModel):
     due: str | datetime
 
@@ -259,6 +263,7 @@ REFUSED = [
     (Rounded, Rounded(ratio=0.7), ".ratio would arrive with another value"),
     (Maybe, Maybe.PAIR, " would arrive with another value"),
     (PurePath, PureWindowsPath("c:/a"), " would arrive with another value"),
+    (Parcel, Parcel({"due": DAY}), ".details['due'] is a date, but would arrive as a str"),
     (Memo, Memo(due=NOW), ".due is a datetime, but would arrive as a str"),
     (Reminder, Reminder(to={"at": DAY}), ".to['at'] is a date, but would arrive as a str"),
     (Colour | str, Colour.RED, " is a Colour, but would arrive as a str"),

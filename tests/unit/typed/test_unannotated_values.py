@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from taskq import App
 from taskq.app.arguments import read_result
 from taskq.functions.function import run
-from taskq.typed.codec import CODECS, JSON, MSGPACK
+from taskq.typed.codec import CODECS, JSON, MSGPACK, bare_result
 from tests.unit.typed.test_typed_calls import echo, travel
 
 NONE = Parameter.empty
@@ -140,6 +140,7 @@ def test_other_parsers_see_only_the_text():
     assert json.loads(echo(NONE)[0].spec({"price": PRICE}).payload) == call
     assert msgpack.unpackb(echo(NONE, codec="msgpack")[0].spec({"price": PRICE}).payload) == call
     assert json.loads(stored(NONE, {17: PRICE})) == {"17": "9.90"}
+    assert bare_result(stored(NONE, PRICE)) == b'"9.90"'
 
 
 def test_plain_and_fully_annotated_values_have_no_notes():
@@ -199,6 +200,7 @@ def test_a_result_can_be_read_once_it_is_annotated(value, annotation, plain, cod
     assert read(annotation, packed, codec) == value
     assert read(Any, packed, codec) == plain
     assert CODECS[codec].decode(packed) == plain
+    assert bare_result(packed) == CODECS[codec].encode(plain)
 
 
 def test_a_result_that_does_not_fit_a_plain_annotation_arrives_unchanged():
