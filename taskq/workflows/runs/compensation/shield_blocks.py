@@ -63,7 +63,7 @@ class ShieldBlocks:
         # The blocks around each step or child that has begun but is not stored yet, by its name.
         self._around_new: dict[str, list[_Block]] = {}
         # The blocks that are open, or that a bug or the end of the run has interrupted.
-        self._unfinished: list[_Block] = []
+        self._unfinished: set[_Block] = set()
         # The first steps of the broken blocks. They are known once the function has ended.
         self._broken: list[str] = []
 
@@ -72,7 +72,7 @@ class ShieldBlocks:
         """Wraps one block."""
         outer = _open_blocks.get()
         block = _Block(self)
-        self._unfinished.append(block)
+        self._unfinished.add(block)
         _open_blocks.set((block, *outer))
         try:
             yield
@@ -162,16 +162,18 @@ class ShieldBlocks:
 
     def end_doubts(self) -> None:
         """Records that the code has passed the blocks that earlier runs have left broken."""
-        still_open = {block.first_step for block in self._unfinished if not block.bugs}
-        broken = self._run.undos.log.broken_shields - still_open
+        broken = self._run.undos.log.broken_shields - self._open_steps()
         self._record_passed({step for step in broken if not self._is_ahead(step)})
 
     def _note_open_blocks(self) -> None:
         run = self._run
         if run.undos.log.length and not isinstance(run.report, Restart):
-            for block in self._unfinished:
-                if block.first_step and not block.bugs:
-                    run.exchange.note_once(block.first_step + _OPEN)
+            for step in sorted(self._open_steps()):
+                run.exchange.note_once(step + _OPEN)
+
+    def _open_steps(self) -> set[str]:
+        """Returns the first steps of the blocks that the code is still in."""
+        return {block.first_step for block in self._unfinished if not block.bugs} - {""}
 
     def _break(self, error: BaseException | None, *, is_bug: bool) -> None:
         """Finds and records the broken blocks of a run that has failed or was cancelled."""
