@@ -137,6 +137,8 @@ class Codec:
         """Decodes a result with its mark or notes, for callers that apply the return annotation."""
         if self is not JSON:
             return _unpack_msgpack(packed)
+        if not packed.endswith((b" ", b"\t")):
+            return self.decode(packed)
         data = self.decode_noted(packed)
         flags = _JSON_FLAGS.get(packed[-_JSON_MARK_SIZE:])
         return data if flags is None else [MARK, data, flags]

@@ -300,6 +300,8 @@ class CallShape:
         Pass False for `has_notes` if the data is known to have none, which is faster.
         """
         shape = self.result
+        if not (has_notes or shape.converts or type(data) is list):
+            return data
         try:
             if is_marked(data):
                 data = whole("the result", functools.partial(unmarked, shape), data)
