@@ -217,11 +217,13 @@ class UndoPlaces:
 
     def pair(self, held: Held) -> Undo | None:
         """Returns the orphan at the place of a declaration, which ceases to be an orphan."""
+        # An orphan next to work that a deploy has removed may belong to that work.
         after = self._start_of_place(held)
         if held.next_made < LAST:
-            # An orphan may belong to work that a deploy has removed.
             after = max(after, self._last_skipped_work(held.next_made))
         for orphan in self._orphans.between(held.function, after, held.next_made):
+            if not held.covered_step and self._last_skipped_work(orphan.made) > after:
+                return None
             is_alike = orphan.undo.always == held.declared.declaration.always
             if is_alike and orphan.covered_step == held.covered_step:
                 self.declared(orphan.undo)
@@ -256,7 +258,8 @@ class UndoPlaces:
             return False
         if held.new_work and not held.covered_step:
             newest = orphans[-1]
-            return not (self._is_passed(newest, held) or self._is_for_other_item(newest, held))
+            is_behind = not held.is_replayed and self._is_passed(newest, held)
+            return not (is_behind or self._is_for_other_item(newest, held))
         if held.is_replayed or (held.next_made < LAST and not held.covered_step):
             return True  # A deploy has either added the declaration, or moved it here.
         # The declaration follows its work. A deploy may have moved it there from before that work.

@@ -164,7 +164,8 @@ class Saga:
         if status.state is taskq.TaskState.DEAD and "TaskCancelled" in status.reason:
             return "right"  # The deploy has put a shield around a child that was just cancelled.
         if status.state is taskq.TaskState.DEAD:
-            return "stopped" if "has other arguments" in status.reason else status.reason
+            is_stop = "has other arguments" in status.reason or "is unfinished" in status.reason
+            return "stopped" if is_stop else status.reason
         if lost := self.declared & self.works.keys() - self.refunds.keys():
             return f"not refunded: {sorted(lost)}"
         return "right" if status.finished else "unfinished"

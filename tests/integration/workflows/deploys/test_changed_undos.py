@@ -8,6 +8,8 @@ import asyncio
 import pytest
 
 import taskq
+from taskq.limits import UNKNOWN_RELEASES_MAX
+from taskq.workflows.runs.host import Host
 from tests.integration.workflows.conftest import error_of
 from tests.integration.workflows.deploys.random_sagas import play
 from tests.integration.workflows.scene import go
@@ -74,12 +76,6 @@ def test_each_payment_is_refunded_once_after_a_clear_change(script, old, new, ef
         pytest.param(
             "undo:a:x pay:a wait", "undo:a:y pay:a wait commit(ship) wait", "a ship", id="committed"
         ),
-        pytest.param(
-            "undo:a pay:a wait",
-            "undo:b pay:b wait undo:a pay:a wait",
-            "a b -b -a",
-            id="loop in another order",
-        ),
     ],
 )
 def test_a_workflow_goes_on_with_new_work_after_a_clear_change(script, old, new, outcome):
@@ -132,12 +128,57 @@ def test_an_unclear_change_stops_the_workflow_until_the_advice_is_followed(
     assert script.scene.wake() == f"COMPLETED: {effects}"
 
 
+def test_an_undo_that_has_moved_behind_its_work_stops_a_workflow_that_is_retrying(scene):
+    def order():
+        if not scene.is_deployed:
+            taskq.undo(scene.task.spec("refund"))
+        payment = scene.step("pay")
+        if scene.is_deployed:
+            taskq.undo(scene.task.spec(f"refund {payment}"))
+        taskq.step.options(max_retries=1)("ship", scene.do, "ship")
+        taskq.rollback()
+
+    scene.start(order, broken={"ship"})
+    scene.is_deployed = True
+    scene.broken.clear()
+    scene.broker.advance(60)
+    assert scene.run() == "DEAD: pay"
+
+
+@pytest.mark.parametrize("order", ["abc", "acb", "bac", "bca", "cab", "cba"])
+def test_a_loop_whose_steps_are_named_after_its_items_may_change_its_order(script, order):
+    def loop(items):
+        return " ".join(f"undo:{item} pay:{item} wait" for item in items)
+
+    script.start(loop("abc"))
+    script.scene.wake()
+    assert script.deploy(f"{loop(order)} rollback", wakes=2) == "COMPLETED: a b c -c -b -a"
+
+
 def test_a_stop_persists_although_a_new_step_has_run_before_the_undo(script):
     script.start("undo:a:x wait pay:a")
     script.text = "screen undo:a:y pay:a rollback"
     assert script.scene.wake() == "DEAD: screen"
     assert script.scene.redrive() == "DEAD: screen"
     assert script.redrive("screen undo:a:y! pay:a rollback") == "COMPLETED: screen a -a"
+
+
+@pytest.mark.parametrize("following", ["wait", "ship", "child:ship", "rollback"])
+@pytest.mark.parametrize("is_helped", [False, True])
+def test_a_stopped_workflow_first_waits_for_a_worker_whose_code_fits(
+    script, monkeypatch, following, is_helped
+):
+    always_true = property(lambda _: True, lambda _host, _value: None)
+    monkeypatch.setattr(Host, "has_other_workers", always_true, raising=False)
+    script.start("pay:a undo:a:x wait")
+    assert script.deploy(f"pay:a undo:a:y undo:b wait {following}") == "SCHEDULED: a"
+
+    if is_helped:
+        script.text = "pay:a undo:a:x wait rollback"
+    for _ in range(UNKNOWN_RELEASES_MAX):
+        script.scene.broker.advance(64)
+        outcome = script.scene.run()
+    assert outcome == ("COMPLETED: a -a" if is_helped else "DEAD: a")
 
 
 def test_a_stop_does_not_leave_a_commit_in_doubt(script):
