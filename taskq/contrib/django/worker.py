@@ -62,16 +62,14 @@ class ProjectApp(App):
         # taskq tells code versions apart by hashing the tasks' source files. The wrapper must
         # therefore appear to belong to the user's module.
         function.__module__ = task.func.__module__
-        # The worker also applies `at_most_once` to tasks that were enqueued without it.
-        options: dict[str, Any] = {}
-        if configured.of(task, "at_most_once"):
-            options = {"at_most_once": True, "max_retries": configured.of(task, "max_retries")}
+        # The worker applies `at_most_once` to any task, and lowers the retries of a marked one.
         register = self.task(
             name=name,
             queue=task.queue_name,
             keep_logs=configured.of(task, "keep_logs"),
             soft_timeout=configured.of(task, "soft_timeout"),
-            **options,
+            at_most_once=bool(configured.of(task, "at_most_once")),
+            max_retries=configured.of(task, "max_retries"),
         )
         register(function)
 

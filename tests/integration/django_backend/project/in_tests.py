@@ -11,7 +11,7 @@ from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from django.utils import timezone, translation
-from shop.tasks import task
+from shop.tasks import order, task
 
 import taskq
 from taskq.contrib.django import periodic
@@ -200,6 +200,16 @@ class Schedules(SimpleTestCase):
 
     def test_an_annotation_may_have_a_name_for_type_checkers(self):
         assert periodic(report, cron="0 7 * * *") is report
+
+    def test_a_schedule_that_is_put_at_run_time_has_the_retries_of_the_project(self):
+        with DjangoBroker() as broker:
+            schedules = broker.client().schedules
+            spec = taskq.TaskSpec(queue="default", name=order.module_path, payload=b'{"args":[7]}')
+            schedules.put("nightly", spec, every="1d")
+            schedules["nightly"].trigger()
+            assert broker.run() == 1
+            [made] = broker.client().tasks()
+            assert made.state is taskq.TaskState.DEAD
 
     def test_mistakes_are_refused_at_the_import(self):
         for given, options, text in [
