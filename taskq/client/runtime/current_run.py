@@ -120,6 +120,12 @@ class WorkflowRun(Protocol):
 
     # Whether the workflow was called as a plain function. Its child tasks then run in this process.
     is_direct: bool
+    # Whether the outcome of the run is decided.
+    is_halted: bool
+    # Whether the workflow's function has ended.
+    is_concluded: bool
+    # The error with which taskq has halted the run, if any.
+    failure: BaseException | None
 
     @property
     def context(self) -> WaitingRun:
@@ -136,6 +142,9 @@ class WorkflowRun(Protocol):
     def final[Error: BaseException](self, error: Error) -> Error:
         """Marks an error as permanent, so that the workflow is not retried. Returns the error."""
 
+    def fail(self, error: BaseException) -> BaseException:
+        """Halts the run with an error that the workflow's code does not see."""
+
 
 def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
     """Returns all runs in a run's batch, or just the run itself if it has no batch."""
@@ -145,6 +154,8 @@ def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
 current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 # Set in the code of a workflow, but not inside its steps.
 current_workflow: ContextVar[WorkflowRun | None] = ContextVar("taskq_current_workflow")
+# Set in a call that the code of a workflow has passed to a thread pool.
+workflow_of_pool_call: ContextVar[WorkflowRun] = ContextVar("taskq_workflow_of_pool_call")
 
 
 def capacity_wait_seconds(seconds: float, retry_full: bool = False) -> float:
@@ -197,3 +208,23 @@ def refuse_in_workflow(caller: str) -> None:
     if run is not None:
         text = f"{caller}() would submit again in each run of a workflow; use children, or a step"
         raise run.final(RuntimeError(text))
+    refuse_in_pool_of_workflow(caller)
+
+
+def refuse_in_pool_of_workflow(caller: str) -> None:
+    """Stops a workflow that submits in a thread pool, outside of a step. Raises RuntimeError.
+
+    The run itself fails, because the workflow might never look at the call's exception. If it is
+    too late for that, the submit proceeds, so that no task is lost in silence.
+    """
+    run = workflow_of_pool_call.get(None)
+    if run is None or (run.is_halted and run.failure is None):
+        return
+    has_failed = run.failure is not None
+    error = RuntimeError(
+        f"{caller}() in a thread would submit again in each run of a workflow. Submit children in "
+        "the workflow's own code, or move the thread pool into a step. Then redrive the task."
+    )
+    run.fail(run.final(error))
+    if has_failed or not run.is_concluded:
+        raise error

@@ -11,6 +11,7 @@ of timers or the end of a call in a thread. Begin with `conductor.py`, which exp
     turns            gives the run its own ready queue inside the event loop
     ticks            records and replays when a timer fires, or a call in a thread returns
     clock            keeps the run's time and its timers
+    deadlines        keeps timeouts running during a suspension
     branches         observes the asyncio tasks of a run
     task_factory     creates those tasks
     cancel_hook      detects when a branch is cancelled

@@ -21,9 +21,11 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
+from taskq.client.runtime.current_run import current_workflow
 from taskq.workflows.coroutines.awaiting import is_sleep_callback
 from taskq.workflows.coroutines.branches import current_branch
 from taskq.workflows.coroutines.clock import Clock, Source, Timer
+from taskq.workflows.coroutines.deadlines import Deadlines
 from taskq.workflows.coroutines.turns import Turns, current_turns
 from taskq.workflows.runs.records.turn_notes import Tick, TickPlace
 from taskq.workflows.runs.run import Run
@@ -67,6 +69,7 @@ class Ticks:
         self._notify = notify
         self._hooks = turns.hooks
         self.clock = Clock(turns.hooks, notify)
+        self.deadlines = Deadlines(run, self.clock)
         # The sources that have neither fired nor been cancelled, with the futures that they set.
         self.pending: dict[Source, asyncio.Future[Any] | None] = {}
         # An ordered set of the pending sources that were created in this turn.
@@ -147,8 +150,11 @@ class Ticks:
         start = partial(self._hooks.run_in_executor, executor, function, *args)
         if not self._turns.is_current or current_branch.get(None) is None:
             return start()
-        # The empty context keeps the real future's callbacks out of the run's turns.
-        call = Context().run(start)
+        # A new context keeps the real future's callbacks out of the run's turns. The pool needs
+        # only the run, in order to refuse submits (`thread_pools.py`).
+        context = Context()
+        context.run(current_workflow.set, self._run)
+        call = context.run(start)
         outcome = self._turns.loop.create_future()
         source = self._add_work("thread", outcome, partial(_copy_outcome, call, outcome))
 
@@ -288,6 +294,9 @@ class Ticks:
             self._remove(source)
             if isinstance(source, Timer):
                 self.fired_timer_count += 1
+                if self.deadlines.has_deadline(source):
+                    # Its time has passed in a suspension. Skipping it would shorten newer timers.
+                    source.due = min(source.due, self.clock.elapsed)
                 self.clock.advance_to(source)
                 self._run.turn_log.skippable_secs = self.clock.skippable_secs
             self._turns.add(source.handle)
