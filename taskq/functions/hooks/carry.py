@@ -14,11 +14,14 @@ from typing import Any
 
 from taskq.limits import HEADER_SIZE_MAX
 from taskq.typed.codec import JSON, json_data
+from taskq.typed.shape import Mismatch
+from taskq.typed.unannotated import Unannotated, arrival_of
 
 _log = logging.getLogger("taskq.client")
 
 HEADER_PREFIX = "taskq-carry-"
 
+_UNANNOTATED = Unannotated(JSON.key_types)
 _Variables = Iterable[Any] | ContextVar[Any]
 
 
@@ -67,7 +70,7 @@ class Carry:
         """Sets the variables from a task's headers."""
         for header, variable in self.by_header.items():
             if header in headers:
-                variable.set(_decode(headers[header]))
+                variable.set(_restored(headers[header]))
 
     def in_keys(self, headers: Mapping[str, str]) -> dict[str, Any]:
         """Returns the values in the headers that are part of the unique key, by variable name.
@@ -123,6 +126,14 @@ def _decode(text: str) -> object:
         return text
 
 
+def _restored(text: str) -> object:
+    """Returns the value as it was sent. A date is not text here, unlike in a unique key."""
+    try:
+        return arrival_of(JSON.decode_noted(text.encode()))
+    except ValueError, Mismatch:  # the header is plain text, not JSON
+        return _decode(text)
+
+
 def _default_of(variable: ContextVar[Any]) -> list[Any]:
     """Returns `[default]` as JSON data, or `[]` if the variable has no serializable default."""
     try:
@@ -138,7 +149,15 @@ def _is_default(variable: ContextVar[Any], value: object) -> bool:
 
 
 def _encode(name: str, value: object) -> str:
-    packed = JSON.encode(json_data(value, f"carry: {name}"))
+    try:
+        data = _UNANNOTATED.write(value)
+    except Mismatch as mismatch:
+        problem, _, _remedy = mismatch.problem.partition(";")  # A variable has no annotation.
+        text = f"carry: {name} {problem}; set the variable to plain data, such as a name"
+        raise TypeError(text) from None
+    if flaw := JSON.flaw(data, f"carry: {name}"):
+        raise TypeError(flaw)
+    packed = JSON.encode_result(data)
     if len(packed) > HEADER_SIZE_MAX:
         raise ValueError(f"carry: {name} has {len(packed)} bytes; at most {HEADER_SIZE_MAX}")
     return packed.decode()
