@@ -21,13 +21,12 @@ from taskq.app.apps import app_of, find_task
 from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
 from taskq.client.submission import TaskSpec, set_passed
-from taskq.client.submitting.marks import MARK_HEADER
 from taskq.errors import InvalidRequest, TaskFailed
 from taskq.functions.encryption import Key, seal_spec
 from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
-from taskq.limits import FRAME_SIZE_MAX, HIDE_ARGS_HEADER, MIB
+from taskq.limits import FRAME_SIZE_MAX, HIDE_ARGS_HEADER, MARK_HEADER, MIB
 from taskq.messages import sealed
 from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult

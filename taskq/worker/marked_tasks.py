@@ -13,10 +13,10 @@ from typing import Any
 
 from taskq.client import AsyncClient
 from taskq.client.submitting.lookups import complete_request, has_marked_tasks
-from taskq.client.submitting.marks import EXCESS_RETRIES_HEADER, MARK_HEADER
+from taskq.client.submitting.marks import EXCESS_RETRIES_HEADER
 from taskq.commands import TaskResult
 from taskq.functions.rules import Rules
-from taskq.limits import LIMITS_HEADER, MAX_RETRIES_DEFAULT
+from taskq.limits import LIMITS_HEADER, MARK_HEADER, MAX_RETRIES_DEFAULT
 from taskq.messages.schedules import SCHEDULE_HEADER
 from taskq.messages.steps import RESUMED_HEADER
 from taskq.results import ClaimedTask

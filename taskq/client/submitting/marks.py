@@ -19,11 +19,10 @@ from taskq.client.submitting.keywords import options_of
 from taskq.client.submitting.options import DEFAULT_RETRIES, OPTION_OF_TERM, TaskOptions
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
-from taskq.limits import HEADER_COUNT_MAX
+from taskq.limits import HEADER_COUNT_MAX, MARK_HEADER
 from taskq.messages.flow import NewTask
 from taskq.messages.schedules import PutSchedule
 
-MARK_HEADER = "taskq-given"
 # In a mark, this says that the caller has not chosen the task's unique key. The key exists only
 # because another option, such as `unique_for`, needs one, so the function's key replaces it.
 IMPLIED_KEY = "implied_key"

@@ -15,10 +15,13 @@ from taskq.machine.catalogue.publishing import programs_of
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.schedules.programs import Program
+from taskq.machine.store.task import Task
 from taskq.messages.catalogue import Function
 
 # A name with more homes is found only in those. This bounds the work of a query.
 HOME_COUNT_MAX: Final = 20
+# The option as `app/publishing.py` writes it. Inside a JSON string, its quotes would be escaped.
+_HIDING_OPTION: Final = b'"hide_args":true'
 
 
 def find_function(state: State, queue: str, name: str, scope: KeyScope | None) -> Function | None:
@@ -36,6 +39,12 @@ def find_function(state: State, queue: str, name: str, scope: KeyScope | None) -
         chosen = _homes_of_serving_apps(state, queue, name, visible)
     found = {tuple(catalogue.fields(DEFINITION, full_name(home, name))) for home in chosen} - {()}
     return Function(queue, name, *found.pop()) if len(found) == 1 else None
+
+
+def hides_arguments(state: State, task: Task) -> bool:
+    """Returns whether the function that would run a task is published with `hide_args`."""
+    function = find_function(state, task.queue, task.name, scope=None)
+    return function is not None and _HIDING_OPTION in function.definition
 
 
 def _homes_of_serving_apps(state: State, queue: str, name: str, homes: list[str]) -> list[str]:

@@ -14,12 +14,13 @@ A reader's cursor has two parts. `after` is the number of the last entry that it
 from typing import Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import HIDE_ARGS_HEADER, KIB, SKIPPED_TOKEN_COUNT
+from taskq.limits import KIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.live.feature import OutputStatus
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.output.marks import marks_after, name_of
 from taskq.machine.output.memory import HEAD, OutputHead, Outputs
+from taskq.machine.reads.hiding import is_hidden
 from taskq.machine.store.task import COMPLETED, Task, no_task, shown
 from taskq.messages import output
 from taskq.messages.output import (
@@ -175,7 +176,7 @@ def read_log(state: State, question: ReadLog, scope: KeyScope | None) -> LogPage
     task = state.tasks.load(question.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
-    if HIDE_ARGS_HEADER in task.headers:
+    if is_hidden(state, task):
         return LogPage(lines=[], after=None, dropped=0, hidden=True)
     log = state.memory(Outputs).head_of(task).log
     lines: list[LogLine] = []

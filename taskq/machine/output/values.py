@@ -9,10 +9,10 @@ value was set. A replayed value is ignored if the stored value has a higher orde
 """
 
 from taskq.errors import Refusal
-from taskq.limits import HIDE_ARGS_HEADER
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.output.memory import HEAD, VALUE, KeptValue, OutputHead, Outputs
+from taskq.machine.reads.hiding import is_hidden
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.task import COMPLETED, no_task
@@ -74,7 +74,7 @@ def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> V
     if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
     head = state.memory(Outputs).head_of(task)
-    hidden = HIDE_ARGS_HEADER in task.headers and not question.reveal
+    hidden = is_hidden(state, task) and not question.reveal
     omitted = []
     if not hidden and not question.name:
         omitted = _large_names(head)

@@ -27,7 +27,6 @@ from taskq.errors import Refusal
 from taskq.limits import (
     ATTEMPT_HISTORY_MAX,
     FRAME_SIZE_MAX,
-    HIDE_ARGS_HEADER,
     LIST_SCAN_MAX,
     MIB,
     WORKER_QUEUES_SHOWN,
@@ -38,6 +37,7 @@ from taskq.machine.live.scope import KeyScope, asked_queue, covered_names, cover
 from taskq.machine.live.state import State
 from taskq.machine.reads.activity import oldest_ready_ms
 from taskq.machine.reads.causes import causes_of, due_wall_ms
+from taskq.machine.reads.hiding import is_hidden, is_plan_with_named_parts
 from taskq.machine.records import keys
 from taskq.machine.records.due import SPARED
 from taskq.machine.records.id_records import ID_SIZE
@@ -60,6 +60,7 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.task_index import TaskKind, Wanted
 from taskq.messages.search import ListWaits, WaitCount, WaitPage
+from taskq.messages.steps import GRAPH_NAME
 from taskq.messages.terms import NO_TERMS, write_terms
 from taskq.results import (
     ONLY_SUSPENDED,
@@ -119,7 +120,7 @@ def describe_task(
     task = state.tasks.load(command.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
-    hidden = HIDE_ARGS_HEADER in task.headers
+    hidden = is_hidden(state, task) or (task.name == GRAPH_NAME and _hides_plan(state, task))
     payload = shown_payload(state, task) if command.payload_size_max else None
     if payload:
         payload = payload[: command.payload_size_max]
@@ -148,9 +149,20 @@ def describe_task(
 
 def shown_payload(state: State, task: Task) -> bytes | None:
     """Returns a task's payload, or None if it is hidden or was deleted when the task ended."""
-    if HIDE_ARGS_HEADER in task.headers or (task.state in ENDED_STATES and not task.keeps_payload):
+    if not has_payload(task) or is_hidden(state, task):
         return None
-    return state.tasks.payload_of(task)
+    payload = state.tasks.payload_of(task)
+    return None if is_plan_with_named_parts(task, payload) else payload
+
+
+def has_payload(task: Task) -> bool:
+    """Returns False if a task's payload was deleted when the task ended."""
+    return task.state not in ENDED_STATES or task.keeps_payload
+
+
+def _hides_plan(state: State, graph: Task) -> bool:
+    payload = state.tasks.payload_of(graph) if has_payload(graph) else b""
+    return is_plan_with_named_parts(graph, payload)
 
 
 def _whole_view(state: State, task: Task, result: bytes | None, scope: KeyScope | None) -> TaskView:

@@ -12,13 +12,14 @@ from typing import Final
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
+from taskq.limits import LIST_LIMIT_MAX, MIB, WALL_MS_MAX
 from taskq.machine.flow.room import Bound, unpack_bound, why_exceeded
 from taskq.machine.flow.unique import find_hold, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.reads.causes import due_wall_ms
+from taskq.machine.reads.hiding import is_hidden
 from taskq.machine.reads.queries import has_given_up
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
@@ -175,7 +176,7 @@ def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPa
         return no_task(query.task_id)
     head = _head_of(state, task)
     page = _page(state, task, head, query.after, min(query.limit, _SHOWN_COUNT))
-    hidden = HIDE_ARGS_HEADER in task.headers
+    hidden = is_hidden(state, task)
     shown_steps = []
     for stored in page.steps:
         step = _without_arguments(stored, hidden=hidden)
@@ -194,7 +195,7 @@ def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPa
                 step._replace(
                     value=value,
                     # A checksum would let viewers test guesses of the child's arguments.
-                    digest=0 if HIDE_ARGS_HEADER in child.headers else step.digest,
+                    digest=0 if is_hidden(state, child) else step.digest,
                     child_state=child.state,
                     child_has_steps=bool(child.steps & BEGUN),
                     child_suspended=bool(child.steps & SUSPENDED),

@@ -214,6 +214,29 @@ def test_a_hidden_graph_hides_all_its_parts(
     assert CARD not in everything_shown(broker)
 
 
+@pytest.mark.parametrize("is_published", [False, True])
+@pytest.mark.parametrize("way", ["flat", "nested", "plan"])
+def test_a_graph_that_names_a_hidden_function(
+    broker: Broker, app: taskq.App, is_published: bool, way: str
+) -> None:
+    app.task(name="charge", hide_args=True, max_retries=0)(decline)
+    if is_published:
+        broker.run(app)
+    with taskq.App(broker.url) as caller:
+        graph = caller.graph(max_retries=0)
+        graph.add(caller.by_name("charge").spec(CARD))
+        if way == "flat":
+            graph.submit()
+        elif way == "nested":
+            caller.graph().submit(graph)
+        else:
+            caller.submit("taskq.graph", parts=[{"name": "charge", "args": [CARD]}])
+    assert CARD not in everything_shown(broker)
+    broker.run(app)
+    assert "charge" in {task.name for task in broker.client().dead()}
+    assert CARD not in everything_shown(broker)
+
+
 def test_a_hidden_part_leaves_the_other_parts_visible(broker: Broker, app: taskq.App) -> None:
     check = app.task(name="check", hide_args=True)(lambda card: None)
     mail = app.task(name="mail", keep_args=True)(lambda address: None)

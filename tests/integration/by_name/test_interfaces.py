@@ -10,8 +10,7 @@ import pytest
 import taskq
 from taskq import TaskSpec, outbox
 from taskq.cli.main import run
-from taskq.client.submitting.marks import MARK_HEADER
-from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER
+from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER, MARK_HEADER
 from taskq.outbox.delivery import Delivery, Fate
 from taskq.outbox.table import Row
 

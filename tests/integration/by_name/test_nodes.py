@@ -10,8 +10,7 @@ import pytest
 
 import taskq
 from cluster.gateway.upstream.by_name import DECODED_SIZE_MAX
-from taskq.client.submitting.marks import MARK_HEADER
-from taskq.limits import HIDE_ARGS_HEADER
+from taskq.limits import HIDE_ARGS_HEADER, MARK_HEADER
 from tests.integration.gateway.grpc_node import GRPC, generate
 from tests.integration.gateway.page.orders import working
 from tests.integration.gateway.rest_node import rest_node

@@ -12,8 +12,8 @@ import taskq
 from taskq import TaskSpec
 from taskq.client.pipeline import PipelineSender
 from taskq.client.submitting import lookups
-from taskq.client.submitting.marks import MARK_HEADER
 from taskq.commands import SubmitTask
+from taskq.limits import MARK_HEADER
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import Enqueue
 

@@ -14,12 +14,19 @@ from collections.abc import Callable
 from operator import attrgetter
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import HIDE_ARGS_HEADER, LIST_SCAN_MAX, MIB
+from taskq.limits import LIST_SCAN_MAX, MIB
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import attempt_end, due_wall_ms
 from taskq.machine.reads.failures import last_failure
-from taskq.machine.reads.queries import ended_attempts, is_stopping, shown_payload, stored_state
+from taskq.machine.reads.hiding import is_hidden
+from taskq.machine.reads.queries import (
+    ended_attempts,
+    has_payload,
+    is_stopping,
+    shown_payload,
+    stored_state,
+)
 from taskq.machine.reads.search.plan import Plan
 from taskq.machine.reads.search.text import Needle
 from taskq.machine.records.id_records import ID_SIZE
@@ -36,6 +43,7 @@ from taskq.messages.search import (
     TaskRow,
     filter_of,
 )
+from taskq.messages.steps import GRAPH_NAME
 from taskq.messages.terms import read_tags
 from taskq.text.call import CELERY_ID_HEADER
 from taskq.text.error_text import summary, tells_cause
@@ -124,6 +132,7 @@ def count_tasks(
 def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRow:
     """Returns the search result for a task, with at most `payload_size_max` bytes of payload."""
     payload = walk.payload_of(task) if payload_size_max else None
+    is_withheld = payload_size_max > 0 and payload is None and has_payload(task)
     if payload:
         payload = payload[:payload_size_max]
     # The arguments are positional because keywords would be a third slower.
@@ -147,7 +156,7 @@ def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRo
         is_stopping(task),
         walk.reason_of(task),
         payload,
-        HIDE_ARGS_HEADER in task.headers,
+        is_withheld or is_hidden(state, task),
         bool(task.steps & SUSPENDED),
     )
 
@@ -298,6 +307,8 @@ class _Walk:
             # A small payload needs no read of its own, unless it was kept after its task's end.
             is_inline = len(payload) <= CONTENT_SIZE_IN_HEAD and task.state not in ENDED_STATES
             self._charge(len(payload), count=0 if is_inline else 1)
+        elif task.name == GRAPH_NAME and has_payload(task):
+            self._charge(task.payload_size)  # The plan may have been read in order to hide it.
         return payload
 
 
