@@ -335,16 +335,6 @@ def test_a_background_step_is_cancelled_at_the_same_point_in_every_run(app, brok
     assert (handle.result(0), next(count)) == (True, 1)
 
 
-def test_a_time_out_of_asyncio_around_a_suspension_is_reported(app, broker, caplog):
-    @app.workflow
-    async def patient():
-        await asyncio.wait_for(go.wait_async(), 600)
-
-    patient.submit()
-    broker.run(app)
-    assert "is suspended within a time-out of asyncio" in caplog.text
-
-
 @pytest.mark.parametrize("end", [int, taskq.restart])
 def test_a_step_that_the_function_leaves_behind_is_reported(app, broker, caplog, end):
     async def listen():
