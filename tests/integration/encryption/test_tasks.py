@@ -288,14 +288,10 @@ def test_own_errors_quote_no_values(broker: Broker, make_app: MakeApp, keys: Any
     def typed(patients: dict[str, Patient] | None = None, chart: Chart | None = None) -> None:
         pass
 
-    app.task(name="result")(lambda key: {key: object()})
-    app.task(name="key")(lambda key: {(key,): object()})
     app.task(name="submit", give_up_on=TypeError)(lambda key: typed.submit({key: 1}))
     app.workflow(name="step")(lambda key: taskq.step("one", lambda: {key: {1.5j}}))
     app.workflow(name="signal")(lambda key: signal.wait())
-    handles = [
-        sender.submit(name, SECRET) for name in ("result", "key", "submit", "step", "signal")
-    ]
+    handles = [sender.submit(name, SECRET) for name in ("submit", "step", "signal")]
     taskq.Signal("chart").send(handles[-1], {"doses": {SECRET: "x"}})
     handles += [
         sender.submit("typed", {SECRET: 1}),
@@ -305,7 +301,22 @@ def test_own_errors_quote_no_values(broker: Broker, make_app: MakeApp, keys: Any
     broker.run(app)
     errors = [error_of(handle) for handle in handles]
     assert [SECRET in error for error in errors] == [not keys] * len(errors), errors
-    assert "argument patients" in errors[5]
+    assert "argument patients" in errors[3]
+
+
+@pytest.mark.parametrize("keys", [(OLD,), ()], ids=["encrypted", "control"])
+@pytest.mark.parametrize(
+    "result", [{SECRET: object()}, {(SECRET,): object()}], ids=["value", "key"]
+)
+def test_reports_of_an_unreadable_result_quote_no_values(broker, make_app, caplog, keys, result):
+    app = make_app(*keys)
+    handle = app.task(name="result")(lambda: result).submit()
+    broker.run(app)
+
+    with pytest.raises(TypeError, match="could not be stored whole") as raised:
+        handle.result(timeout=0)
+    assert SECRET not in str(raised.value)
+    assert (SECRET in caplog.text) == (not keys)
 
 
 # --- the command line -----------------------------------------------------------------------------

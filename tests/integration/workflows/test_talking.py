@@ -395,7 +395,7 @@ def test_its_parent_waits_for_the_operator(app, divisors, after, verb, result):
     after(1, 2 * HOUR)
     assert seen == [result]
     if verb == "cancel":
-        app.client.redrive([dead.id])
+        app.client.actions.redrive([dead.id])
         after(1, 2 * HOUR)
         assert app.client.status(dead.id).state.name == "CANCELLED"
 

@@ -226,9 +226,9 @@ def test_a_large_log_is_put_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(local_cluster, "LOG_SIZE_MAX", 4)
     path = log_of(tmp_path, "node1")
     path.write_text("1234")
-    assert log_of(tmp_path, "node1").exists()
+    assert log_of(tmp_path, "node1").read_text() == "1234"
     path.write_text("12345")
-    assert not log_of(tmp_path, "node1").exists()
+    assert log_of(tmp_path, "node1").read_text() == ""
     assert (tmp_path / "node1.log.1").read_text() == "12345"
 
 
