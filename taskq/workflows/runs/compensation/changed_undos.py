@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 from taskq.messages.steps import Restart
 from taskq.workflows.inferred.shields import Caller
-from taskq.workflows.runs.compensation.declaration import Declaration, Declared
-from taskq.workflows.runs.compensation.undo_places import Held, Trail, UndoPlaces, function_of
+from taskq.workflows.runs.compensation.declaration import Declaration, Declared, function_of
+from taskq.workflows.runs.compensation.undo_places import Held, Trail, UndoPlaces
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.records.history import LAST
 from taskq.workflows.runs.records.undo_log import Undo

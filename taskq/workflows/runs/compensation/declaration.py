@@ -31,3 +31,8 @@ class Declared(NamedTuple):
     index: int  # type: ignore[assignment]
     key: str
     declaration: Declaration
+
+
+def function_of(task: str) -> str:
+    """Returns the name of a task without its module, which a deploy may change."""
+    return task.rpartition(".")[2]

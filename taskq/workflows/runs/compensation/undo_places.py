@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.messages.steps import Step
 from taskq.messages.undos import decode_entry, entry_name
-from taskq.workflows.runs.compensation.declaration import Declared
+from taskq.workflows.runs.compensation.declaration import Declared, function_of
 from taskq.workflows.runs.records.history import (
     CHILD,
     GATHER,
@@ -316,8 +316,3 @@ class UndoPlaces:
             has_work = orphan.covered_step or next(self._work_after(orphan.made), None)
             if orphan.made > last_wait and not has_work:
                 self._run.exchange.note_once(note_of(orphan.entry.name, _OVERTAKEN))
-
-
-def function_of(task: str) -> str:
-    """Returns the name of a task without its module."""
-    return task.rpartition(".")[2]
