@@ -18,7 +18,7 @@ from taskq.client.runtime.current_run import WorkflowRun, current_workflow, work
 @functools.cache
 def mark_calls_of_workflows() -> None:
     """Makes all pools of this process set `workflow_of_pool_call` in the calls of workflows."""
-    submit = ThreadPoolExecutor.submit
+    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
     interpreter_pool = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
 
     @functools.wraps(submit)
