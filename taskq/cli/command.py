@@ -211,7 +211,11 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:
-            hint = f" Set the key in {KEY_VARIABLE}, or in the URL, as KEY@ before the first host."
+            # A node in protected mode also sends this code, and accepts no key.
+            hint = (
+                f" If the cluster has API keys, set yours in {KEY_VARIABLE}, or in the URL, as KEY@"
+                " before the first host."
+            )
         return f"Not allowed: {text}.{hint}"
     capitalized = text[:1].upper() + text[1:]
     if isinstance(error, NotFound):

@@ -8,6 +8,7 @@ import asyncio
 
 import structlog
 
+from cluster.config.checks import is_open
 from cluster.exposure import PROTECTED_TEXT
 from cluster.server.access.access import Access
 from cluster.server.connections.clients import Clients
@@ -136,7 +137,7 @@ class Greeter:
             node_id=replica.node_id,
             leader=replica.leader,
             term=replica.term,
-            members=[[node_id, address] for node_id, address in replica.members()],
+            members=[[node_id, self._offered(address)] for node_id, address in replica.members()],
             server_version=self._server_version,
             idle_timeout_ms=round(self._quota.idle_secs * 1000),
             frame_size_max=FRAME_SIZE_MAX,
@@ -145,6 +146,14 @@ class Greeter:
             max_batch_claim=settings.max_batch_claim,
             requests_in_flight_max=self._quota.request_count_max,
         )
+
+    def _offered(self, address: str) -> str:
+        """Returns a member's address, or "" if protected mode would refuse the client there.
+
+        A client that met such a refusal while its own node restarts would give up.
+        """
+        host, _, _port = address.rpartition(":")
+        return "" if self._access.is_protected and is_open(host) else address
 
 
 class _RefusalLog:

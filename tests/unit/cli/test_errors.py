@@ -37,7 +37,7 @@ CASES = [
     (
         PermissionDenied("UNAUTHENTICATED", "wrong key"),
         1,
-        "Not allowed: wrong key [UNAUTHENTICATED]. Set the key in TASKQ_API_KEY, or in the URL",
+        "Not allowed: wrong key [UNAUTHENTICATED]. If the cluster has API keys, set yours in TASKQ",
     ),
     (
         PermissionDenied("PERMISSION_DENIED", "PauseQueue needs the role admin"),

@@ -12,6 +12,7 @@ import taskq.protocol.connection
 from cluster.config.groups import ApiKey
 from cluster.server.access.access import Access, Grant
 from cluster.server.connections.greeter import QUIET_SECS
+from cluster.server.connections.session import ClientSession
 from cluster.server.connections.sessions import GOODBYE_SECS
 from cluster.server.requests.quota import REFUSAL_SECS
 from taskq import commands
@@ -199,3 +200,18 @@ def test_a_grant_says_who_it_is_and_never_the_key() -> None:
     assert (mailer.who, Access(enabled=False).admit(None).who) == ("mailer", "anyone")  # type: ignore[union-attr]
     assert other.who.startswith("sha256:")
     assert len(other.who) == len("sha256:") + 8
+
+
+# --- protected mode -------------------------------------------------------------------------------
+
+
+def test_a_protected_node_sends_its_clients_to_no_address_that_refuses_them(monkeypatch) -> None:
+    addresses = ["10.0.0.1:6379", "taskq2:6379", "", "127.0.0.1:6381", "[::1]:6382"]
+    rig = Rig(Access(enabled=False, is_protected=True))
+    members = [(f"node{number}", address) for number, address in enumerate(addresses)]
+    monkeypatch.setattr(rig.replica, "members", lambda: members)
+    monkeypatch.setattr(ClientSession, "is_from_outside", lambda _: False)
+
+    hello = rig.peer().connection.hello
+
+    assert [address for _, address in hello.members] == ["", "", "", "127.0.0.1:6381", "[::1]:6382"]
