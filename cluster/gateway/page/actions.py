@@ -44,7 +44,6 @@ from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.child_marks import MARKS
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
-from taskq.messages.roles import may_send
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
 from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys, Signal
 from taskq.registry import MESSAGE_OF, Role
@@ -169,7 +168,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     repeated request submits no second task.
     """
     role, _ = await asker.rights()  # the role is empty if authentication is off
-    if role and not may_send(role, MESSAGE_OF[Enqueue]):
+    if role not in ("", "producer", "admin"):
         raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
     details = await asker.act(DescribeTask(id_of(_text(params, "task"))))
     original = details.tasks[0]

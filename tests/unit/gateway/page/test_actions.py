@@ -1,11 +1,12 @@
 """Actions on tasks, with the real state machine in memory."""
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.actions import on_tasks
+from cluster.gateway.page.actions import on_tasks, run_again
 from cluster.gateway.page.search import count
 from taskq.testing import Broker
 from tests.unit.gateway.page.rig import asker_of, fail
@@ -65,3 +66,11 @@ async def test_what_selects_no_tasks(asked: dict[str, Any]) -> None:
     with pytest.raises(Problem) as caught:
         await on_tasks(asker_of(None), {"action": "delete", **asked})  # type: ignore[arg-type]
     assert caught.value.status == 400
+
+
+@pytest.mark.parametrize("role", ["viewer", "worker"])
+async def test_a_second_run_needs_the_role_producer(role: str) -> None:
+    asker = AsyncMock()
+    asker.rights.return_value = (role, "*")
+    with pytest.raises(Problem, match="producer"):
+        await run_again(asker, {})
