@@ -37,10 +37,10 @@ def restrict_new_files() -> int:
 
 def restrict_own_files(folder: Path) -> None:
     """Removes others' rights from taskq's files in a data folder, as far as that is permitted."""
-    for path, status in _own_files(folder):
+    for parent_fd, name, status in _own_files(folder):
         if status.st_mode & stat.S_IRWXO:
             with suppress(OSError):  # the file has another owner, or the file system has no modes
-                path.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_IRWXO)
+                os.chmod(name, stat.S_IMODE(status.st_mode) & ~stat.S_IRWXO, dir_fd=parent_fd)
 
 
 @contextmanager
@@ -74,19 +74,26 @@ def _give_to_owner(folder: Path) -> None:
         owner = folder.stat()
         if owner.st_uid == _ROOT:
             return
-        for path, status in _own_files(folder):
-            if status.st_uid == _ROOT:
-                os.lchown(path, owner.st_uid, owner.st_gid)
+        for parent_fd, name, status in _own_files(folder):
+            # The folder's owner could have made a hard link to any of root's files.
+            is_linked = status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode)
+            if status.st_uid == _ROOT and not is_linked:
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent_fd, follow_symlinks=False)
 
 
-def _own_files(folder: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Yields taskq's files and subfolders at any depth. Skips links, and what cannot be read."""
-    for parent, subfolders, files in folder.walk():
-        if parent == folder:
-            subfolders[:] = filter(_OWN_NAME.fullmatch, subfolders)
-            files[:] = filter(_OWN_NAME.fullmatch, files)
-        for name in (*subfolders, *files):
-            with suppress(OSError):
-                status = (parent / name).lstat()
-                if not stat.S_ISLNK(status.st_mode):
-                    yield parent / name, status
+def _own_files(folder: Path) -> Iterator[tuple[int, str, os.stat_result]]:
+    """Yields taskq's files and subfolders at any depth, as (the parent's descriptor, name, status).
+
+    Skips symbolic links, even one that replaces a subfolder meanwhile, and what cannot be read.
+    """
+    top = os.path.realpath(folder)
+    with suppress(OSError):
+        for parent, subfolders, files, parent_fd in os.fwalk(top):
+            if parent == top:
+                subfolders[:] = filter(_OWN_NAME.fullmatch, subfolders)
+                files[:] = filter(_OWN_NAME.fullmatch, files)
+            for name in (*subfolders, *files):
+                with suppress(OSError):
+                    status = os.lstat(name, dir_fd=parent_fd)
+                    if not stat.S_ISLNK(status.st_mode):
+                        yield parent_fd, name, status

@@ -11,7 +11,7 @@ import pytest
 from cluster.replication.offline.recovering import recover
 from cluster.replication.offline.repairing import repair
 from cluster.replication.offline.restoring import restore
-from cluster.storage.folder.rights import restrict_own_files
+from cluster.storage.folder.rights import restrict_own_files, writing_privately
 from tests.integration.backup.backed_up import make, reader_of
 from tests.nodes import serving_node
 
@@ -115,15 +115,40 @@ def test_what_root_writes_belongs_to_the_owner_of_the_folder(backup: Path, tmp_p
     assert {path.stat().st_uid for path in paths} == {NOBODY}
 
 
+@pytest.mark.root
+def test_root_gives_away_nothing_that_is_only_linked(old_folder: Path, tmp_path: Path) -> None:
+    foreign = tmp_path / "foreign"
+    foreign.mkdir()
+    (foreign / "linked").touch()
+    (foreign / "inside").touch()
+    (old_folder / "history").symlink_to(foreign / "linked")
+    (old_folder / "set-aside").symlink_to(foreign)
+    (old_folder / "log" / "folder").symlink_to(foreign)
+    (old_folder / "log" / "000099.ldb").hardlink_to(foreign / "linked")
+    os.chown(old_folder, NOBODY, NOBODY)
+
+    with writing_privately(old_folder):
+        pass
+
+    assert (old_folder / "witness").stat().st_uid == NOBODY
+    assert {path.stat().st_uid for path in (foreign, *foreign.iterdir())} == {0}
+
+
+def test_a_data_folder_behind_a_link_is_restricted(old_folder: Path, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(old_folder)
+    restrict_own_files(tmp_path / "link")
+    assert open_to_others(old_folder) == []
+
+
 def test_a_refused_chmod_is_skipped(old_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    chmod = Path.chmod
+    chmod = os.chmod
 
-    def refuse_witness(path: Path, mode: int) -> None:
-        if path.name == "witness":
+    def refuse_witness(name: str, mode: int, dir_fd: int) -> None:
+        if name == "witness":
             raise PermissionError
-        chmod(path, mode)
+        chmod(name, mode, dir_fd=dir_fd)
 
-    monkeypatch.setattr(Path, "chmod", refuse_witness)
+    monkeypatch.setattr(os, "chmod", refuse_witness)
     restrict_own_files(old_folder)
     assert open_to_others(old_folder) == ["witness"]
 
