@@ -65,16 +65,15 @@ def recount_workflows(records: StoredState, losses: Losses) -> None:
 
 
 def _relist_owners(records: StoredState) -> None:
-    """Rebuilds the lists of owners, without lost owners and the marks of lost tasks."""
+    """Rebuilds the lists of owners, without lost owners and lost tasks."""
     delete_all(records, OWNED_BY)
     for key, owner in records.iterate(OWNER_OF):
         task_id = key[-ID_SIZE:]
-        if owner == DELETED:
-            if load_head(records, task_id) is None and records.get(HEAD + task_id) is None:
-                records.put(key, None)
-        elif records.get(HEAD + owner) is None:
+        is_task_lost = load_head(records, task_id) is None and records.get(HEAD + task_id) is None
+        is_owner_lost = owner != DELETED and records.get(HEAD + owner) is None
+        if is_task_lost or is_owner_lost:
             records.put(key, None)
-        else:
+        elif owner != DELETED:
             records.put(owned_key(owner, task_id), b"")
 
 

@@ -38,6 +38,7 @@ from taskq.machine.mending.ending import PAYLOAD_LOST_REASON
 from taskq.machine.mending.workflows import CHILD_LOST_ERROR, STEPS_LOST_REASON
 from taskq.machine.records import keys
 from taskq.machine.records.entry import encode_entry
+from taskq.machine.steps.owners import OWNED_BY, OWNERS
 from taskq.machine.steps.records import STEP
 from taskq.machine.store.task import (
     CANCELLED,
@@ -50,7 +51,7 @@ from taskq.machine.store.task import (
 )
 from taskq.messages.actions import ActOnIds
 from taskq.messages.flow import Enqueue, NewTask
-from taskq.messages.steps import Child, PutSteps, StepResult, Wait
+from taskq.messages.steps import Child, PutSteps, Restart, StepResult, Wait
 from tests.integration.storage import damage
 from tests.integration.storage.damaged_broker import NODE_ID, accept
 from tests.nodes import serving_node
@@ -376,6 +377,61 @@ def test_a_workflow_learns_that_its_child_is_lost(broker):
     with closing(StateStore.open(broker.path / "state")) as state:
         [(_, step)] = state.iterate(STEP)
     assert CHILD_LOST_ERROR.encode() in step
+
+
+def restarted_workflow(broker):
+    """Leaves the completed workflow 1, and its waiting children 2 and 3 from before a restart."""
+    broker.submit(1)
+    [first] = broker.claim()
+    children = [Child(f"ship/{number}", NewTask(id_of(number), "other")) for number in (2, 3)]
+    broker.apply(PutSteps(first.task_id, first.token, [], children=children))
+    broker.apply(Restart(first.task_id, first.token, b""))
+    [second] = broker.claim()
+    broker.apply(TaskResult(second.task_id, second.token, True))
+    broker.shorten_log()
+
+
+def owner_records(broker):
+    with closing(StateStore.open(broker.path / "state")) as state:
+        return list(state.iterate(OWNERS))
+
+
+@pytest.mark.parametrize("lost_prefix", [OWNED_BY, keys.TASK + id_of(2)], ids=["list", "child"])
+def test_a_repaired_workflow_is_still_deleted_with_its_earlier_children(broker, lost_prefix):
+    restarted_workflow(broker)
+    broker.overwrite(lost_prefix)
+    repair(broker.path, accept)
+
+    broker.apply(CancelTask(id_of(2)), CancelTask(id_of(3)), ActOnIds("delete", [id_of(1)]))
+
+    assert broker.task(2) is None
+    assert broker.task(3) is None
+    assert owner_records(broker) == []
+
+
+def test_the_children_of_a_lost_workflow_lose_their_owner(broker):
+    restarted_workflow(broker)
+    broker.overwrite(keys.TASK + id_of(1))
+
+    repair(broker.path, accept)
+
+    assert broker.task(2).state == READY
+    assert owner_records(broker) == []
+
+
+def test_a_repair_keeps_the_pending_deletion_of_a_child_and_the_count_of_deletions(broker):
+    restarted_workflow(broker)
+    broker.apply(ActOnIds("delete", [id_of(1)]))
+    deletions = broker.record(keys.DELETIONS)
+    broker.shorten_log()
+    broker.overwrite(keys.TASK + id_of(2))
+    repair(broker.path, accept)
+    assert broker.record(keys.DELETIONS) == deletions
+
+    broker.apply(CancelTask(id_of(3)))
+
+    assert broker.task(3) is None
+    assert owner_records(broker) == []
 
 
 def test_a_state_that_does_not_run_is_refused_and_unchanged(broker, monkeypatch):
