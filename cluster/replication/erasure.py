@@ -134,7 +134,7 @@ class Eraser:
         await self._run(state.reclaimer.erasure_steps(free, self._space.reserve_bytes))
         await self._call(lambda: state.compactor.flush(free))
         await self._store(progress)  # `erasure_steps` needs a batch after the flush
-        await self._run(state.compactor.erasure_steps(free))
+        await self._run(state.compactor.erasure_steps(free, self._space.reserve_bytes))
 
     async def _rewrite_log(self, last_dropped_index: int) -> None:
         core = self._core
@@ -146,16 +146,17 @@ class Eraser:
         journal.delete_dropped()  # `erasure_steps` needs a batch, even if nothing was dropped
         mark = journal.mark
         core.driver.wake()
-        await _until(lambda: journal.flushed_mark >= mark, _FLUSH_POLL_SECS)
+        while journal.flushed_mark < mark:  # noqa: ASYNC110  # the journal reports no flush
+            await asyncio.sleep(_FLUSH_POLL_SECS)
         await self._delete_entries()
-        await self._run(core.log.compactor.erasure_steps(free))
+        await self._run(core.log.compactor.erasure_steps(free, self._space.reserve_bytes))
 
     async def _delete_replaced_files(self) -> None:
         """Deletes the old tables and volumes that readers have kept on disk during the pass."""
         core = self._core
         free = self._space.free
         await asyncio.sleep(LOOK_SECS)
-        await _until(lambda: not core.state.has_open_export(), LOOK_SECS)
+        self._check_files_can_go()
         await self._run(core.state.reclaimer.deletion_steps(free))
         await self._call(lambda: core.state.compactor.flush(free))
         await self._call(lambda: core.log.compactor.flush(free))
@@ -185,8 +186,3 @@ class Eraser:
 
     async def _call[Result](self, function: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._executor, function)
-
-
-async def _until(condition: Callable[[], bool], poll_secs: float) -> None:
-    while not condition():  # noqa: ASYNC110  # neither the journal nor an export reports its end
-        await asyncio.sleep(poll_secs)

@@ -106,8 +106,10 @@ class Compactor:
         self._write_count_at_last_pass = write_count
         self._flush_if_loose(free)
 
-    def erasure_steps(self, free: Callable[[], int]) -> Iterator[None]:
+    def erasure_steps(self, free: Callable[[], int], reserve_size: int) -> Iterator[None]:
         """Removes every deleted or overwritten value from the tables. Raises as `steps` does.
+
+        A step begins only if its merge leaves `reserve_size` bytes free.
 
         First call `flush`, and then write a batch. LevelDB rewrites a table of its deepest level
         only to merge a newer key into it. Such a table can have outdated values of its own only if
@@ -116,7 +118,7 @@ class Compactor:
         start = _FIRST
         while start < _LAST:
             end = _end_of_step(self._db, start, _LAST)
-            self._compact(start, end, min(self.disk_size(), MERGE_SIZE), free)
+            self._compact(start, end, min(self.disk_size(), MERGE_SIZE) + reserve_size, free)
             yield
             start = end
 

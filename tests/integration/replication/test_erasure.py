@@ -259,6 +259,49 @@ async def test_a_pass_waits_for_a_backup_and_for_free_space(tmp_path, calendar, 
         assert files_with(SECRET, tmp_path) == set()
 
 
+async def test_a_pass_does_not_use_the_reserve(tmp_path, calendar, postponements):
+    async with running(tmp_path, **COMPACTING) as (node, client):
+        await submit(client, 1, SECRET, 100)
+        await delete(client, 1)
+        await noted(node)
+        await idle_hours(client)
+        await written(node)
+        space = node._space
+        space.reserve_bytes = 1 << 40
+        space.free = lambda: space.reserve_bytes + 256 * KIB
+
+        calendar.pass_delay()
+        await until_async(lambda: postponements or not progress_of(node).is_pending)
+
+        assert progress_of(node).is_pending
+        assert "free bytes" in postponements[0]
+
+
+async def test_a_backup_that_outlasts_a_pass_is_reported(
+    tmp_path, calendar, postponements, monkeypatch
+):
+    exports = []
+    rewrite_log = erasure.Eraser._rewrite_log
+
+    async def then_begin_backup(eraser, index):
+        await rewrite_log(eraser, index)
+        if not exports:
+            exports.append(eraser._core.state.export())
+
+    monkeypatch.setattr(erasure.Eraser, "_rewrite_log", then_begin_backup)
+    async with running(tmp_path, **COMPACTING) as (node, client):
+        await delete(client, *await submit_secrets_among_others(client))
+        await noted(node)
+        await idle_hours(client)
+
+        calendar.pass_delay()
+        await until_async(lambda: any("backup" in reason for reason in postponements))
+        exports[0].close()
+        await erased(node)
+
+        assert files_with(SECRET, tmp_path) == set()
+
+
 async def test_a_node_without_deletions_keeps_its_whole_log(tmp_path, calendar, monkeypatch):
     look_count = 0
     look = erasure.Eraser._look
