@@ -60,3 +60,23 @@ def test_a_listed_child_that_goes_with_its_workflow_counts_as_deleted(
     assert result.exit_code == 0
     assert "4 tasks deleted" in result.stdout
     assert names_of_tasks(app) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "mentions_children"),
+    [
+        ("delete ORDER", True),
+        ("delete --tag customer:7", True),
+        ("dead delete --all", True),
+        ("delete MAIL", False),
+    ],
+)
+def test_the_confirmation_says_that_children_are_deleted_too(
+    app: App, taskq: Any, person: Any, command: str, mentions_children: bool
+) -> None:
+    ids = {task.name.upper(): str(task.id) for task in app.client.tasks()}
+
+    result = taskq(*(ids.get(word, word) for word in command.split()))
+
+    assert len(person.questions) == 1
+    assert ("children" in result.stderr) == mentions_children

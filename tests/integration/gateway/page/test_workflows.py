@@ -160,6 +160,27 @@ def test_without_a_barrier_and_with_the_buttons_of_the_role(
             assert (page.locator("main button").count() > 0) is (key == "boss")
 
 
+def test_the_dialogs_say_that_children_are_deleted_too(
+    browser: Browser, site: SimpleNamespace
+) -> None:
+    url = site.office.url
+    with looking(browser, f"{url}#/tasks/{dead_order(site, 41)}") as page:
+        log_in(page, "boss")
+        warning = page.get_by_role("dialog").get_by_text("children of workflows are deleted")
+        page.get_by_role("button", name="Delete", exact=True).click()
+        warning.wait_for()
+        page.keyboard.press("Escape")
+
+        page.goto(f"{url}#/tasks?state=dead")
+        page.get_by_role("button", name="Delete all that match").click()
+        warning.wait_for()
+        page.keyboard.press("Escape")
+
+        page.get_by_label("Select all tasks on this page").check()
+        page.get_by_role("button", name="Delete the selected").click()
+        warning.wait_for()
+
+
 def test_a_listed_redrive_keeps_the_keys(browser: Browser, site: SimpleNamespace) -> None:
     site.broken.add(40)
     handle = site.sample.submit(40)

@@ -73,6 +73,8 @@ const RUNNING_WARNING = " A running task is asked to stop, and may still run to 
 const PURGE_WARNING =
   " Workflows end with their children, and cannot undo their steps." +
   " Those with undos pending are asked to stop instead, and run them.";
+export const DELETES_CHILDREN_WARNING =
+  " The children of workflows are deleted too, even dead letters.";
 const DROPS_UNDOS_WARNING =
   " Pending undos of workflows are dropped. To run them, cancel those workflows first.";
 const KEEP_ARGS_WARNING =
@@ -260,6 +262,7 @@ class FilterAction {
       states.includes("leased") && RUNNING_WARNING,
       needsKeptArguments(action, filter.state) && KEEP_ARGS_WARNING,
       action === "redrive" && mayHaveWorkflows && CHILDREN_WARNING,
+      action === "delete" && mayHaveWorkflows && DELETES_CHILDREN_WARNING,
       mayDropUndos && DROPS_UNDOS_WARNING,
     ];
   }
@@ -395,6 +398,7 @@ function warningsForTasks(page, action, tasks, isSingle) {
     states.includes("leased") && RUNNING_WARNING,
     !isSingle && needsArguments && KEEP_ARGS_WARNING,
     mayRetryChild && (isSingle ? CHILD_WARNING : CHILDREN_WARNING),
+    action === "delete" && mayBeWorkflow(page) && DELETES_CHILDREN_WARNING,
     mayDropUndos && DROPS_UNDOS_WARNING,
   ];
 }
@@ -414,6 +418,11 @@ function needsKeptArguments(action, state) {
 // Returns whether a task may belong to a workflow. A row of a list lacks the field `parent`.
 function mayBeChild(page, task) {
   return "parent" in task ? Boolean(task.parent) : page.head.may_have_workflows;
+}
+
+// Returns whether a selected task may be a workflow. Only the page of a single task knows that.
+function mayBeWorkflow(page) {
+  return "workflow" in page.data ? Boolean(page.data.workflow) : page.head.may_have_workflows;
 }
 
 function mayHaveUndos(page, state) {

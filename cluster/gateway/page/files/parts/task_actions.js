@@ -2,7 +2,7 @@
 
 import { navigate, queueUrl } from "./address.js";
 import { sendAction } from "./ask.js";
-import { actOnTask, CHILD_WARNING, confirmForTasks } from "./bulk.js";
+import { actOnTask, CHILD_WARNING, confirmForTasks, DELETES_CHILDREN_WARNING } from "./bulk.js";
 import { own } from "./dom.js";
 import { runAgainButton } from "./functions.js";
 import { button } from "./pieces.js";
@@ -82,11 +82,10 @@ function retryDeadButton(page, task) {
 }
 
 function deleteDeadButton(page, task) {
-  const question = {
-    title: "Delete this task?",
-    text: `It will be deleted permanently, including its arguments.${droppedUndosText(task)}`,
-    yes: "Delete",
-  };
+  let text = "It will be deleted permanently, including its arguments.";
+  if (page.data.workflow) text += DELETES_CHILDREN_WARNING;
+  text += droppedUndosText(task);
+  const question = { title: "Delete this task?", text, yes: "Delete" };
   return dangerButton(page, question, async () => {
     await actOnTask("delete", task);
     goToQueue(task);
