@@ -109,7 +109,9 @@ def check_batches(lab: Lab, name: str) -> None:
     assert "not a valid Decimal" in failure(invalid)
     assert failure(zero) == "ValueError: zero"
     assert ["failed", "ValueError"] in notes(lab, zero)
-    assert [one.result(timeout=30) for one in others] == [[str(2 * n), 24] for n in range(1, 24)]
+    doubled, batch_sizes = zip(*(handle.result(timeout=30) for handle in others), strict=True)
+    assert [int(price) for price in doubled] == [2 * price for price in range(1, 24)]
+    assert set(batch_sizes) == {24}
 
 
 def test_hooks_around_every_way_to_submit(broker: Broker) -> None:

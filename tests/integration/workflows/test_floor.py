@@ -3,7 +3,7 @@
 import pytest
 
 import taskq
-from taskq.levels import LEVEL_FLOOR
+from taskq.levels import LEVEL_FLOOR, LEVEL_MAX
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.workflows.runs.persistence.reader import StepReader
 from taskq.workflows.runs.run import POSTPONE_MS
@@ -91,7 +91,7 @@ def test_only_the_first_new_workflow_of_a_process_reads_the_level(app, broker, c
     def order():
         taskq.step("charge", int)
 
-    cluster.level = LEVEL_FLOOR
+    cluster.level = LEVEL_MAX
     handles = [order.submit() for _ in range(3)]
     broker.run(app)
     assert {state_of(handle) for handle in handles} == {"COMPLETED"}

@@ -23,11 +23,11 @@ def test_the_first_run_gets_the_decoded_copy_too(app, work):
         go.wait()
 
     annotated.submit()
-    bare = app.workflow(name="bare")(lambda: taskq.step("day", lambda: date(2031, 1, 1))).submit()
+    bare = app.workflow(name="bare")(lambda: taskq.step("days", lambda: {1, 2})).submit()
     work()
     assert all(one == original and one["days"] is not original["days"] for one in seen)
     assert seen
-    assert "step 'day': its result is a date, but would come back as a str" in error_of(bare)
+    assert "step 'days': its result is a set" in error_of(bare)
 
 
 def test_a_test_with_replays_shows_a_step_that_changes_its_argument(app, broker):
