@@ -33,10 +33,23 @@ from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
-from taskq.machine.store.task import BEGUN, HAS_KEPT_KEYS, LEASED, NEEDS_NEW_WORKER, READY, Task
+from taskq.machine.store.task import (
+    BEGUN,
+    HAS_KEPT_KEYS,
+    HAS_NOTED_VALUES,
+    LEASED,
+    NEEDS_NEW_WORKER,
+    READY,
+    Task,
+)
 from taskq.machine.store.tasks import Upcoming
 from taskq.messages.sealed import NAME_SUFFIX, is_encrypted
-from taskq.messages.steps import KEPT_KEYS_SUFFIX, NEW_STEPS_SUFFIX, STEPS_SUFFIX
+from taskq.messages.steps import (
+    KEPT_KEYS_SUFFIX,
+    NEW_STEPS_SUFFIX,
+    NOTED_VALUES_SUFFIX,
+    STEPS_SUFFIX,
+)
 from taskq.messages.terms import Terms
 from taskq.results import Claimed, ClaimedTask, Done
 
@@ -293,8 +306,8 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         # Old workers cannot run resumed workflows or encrypted tasks correctly. A suffix makes the
         # name unknown to those workers, so that they hand the task back without running it.
         name = task.name
-        if task.steps & HAS_KEPT_KEYS:
-            name += KEPT_KEYS_SUFFIX
+        if task.steps & (HAS_KEPT_KEYS | HAS_NOTED_VALUES):
+            name += NOTED_VALUES_SUFFIX if task.steps & HAS_NOTED_VALUES else KEPT_KEYS_SUFFIX
         elif task.steps & BEGUN:
             name += NEW_STEPS_SUFFIX if task.steps & NEEDS_NEW_WORKER else STEPS_SUFFIX
         elif "content-type" in headers and is_encrypted(headers):

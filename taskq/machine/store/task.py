@@ -70,7 +70,8 @@ NEEDS_NEW_WORKER: Final = 64  # workers before version 0.5.0 would misread its s
 REPEATS_NAMES: Final = 128  # it may use a step name more than once (from feature level 5 on)
 ROLLS_BACK: Final = 256  # its function has ended without success, and its undos run or have run
 HAS_KEPT_KEYS: Final = 512  # a redrive has kept its keys, which workers of 0.5.0 would misassign
-EXACT_VALUES: Final = 1024  # it has begun under the conversions of values that 0.7.0 introduced
+EXACT_VALUES: Final = 1024  # all its steps have run under the conversions of values of 0.7.0
+HAS_NOTED_VALUES: Final = 2048  # its steps depend on notes of values, which workers of 0.6.0 ignore
 
 # A task's "phase" selects the size limit that its steps and output count against.
 OPEN: Final = 0  # the task has not ended

@@ -18,6 +18,7 @@ from taskq.functions.output import Outlet
 from taskq.messages.steps import (
     KEPT_KEYS_SUFFIX,
     NEW_STEPS_SUFFIX,
+    NOTED_VALUES_SUFFIX,
     RESUMED_HEADER,
     STEPS_SUFFIX,
     VALUE_SIZE_MAX,
@@ -29,7 +30,7 @@ from taskq.workflows.runs.records.history import Histories
 
 # When a worker claims a workflow that already has stored steps, the cluster appends one of these
 # suffixes to the task's name. Each suffix begins with "+".
-RESUMED_SUFFIXES = STEPS_SUFFIX, NEW_STEPS_SUFFIX, KEPT_KEYS_SUFFIX
+RESUMED_SUFFIXES = STEPS_SUFFIX, NEW_STEPS_SUFFIX, KEPT_KEYS_SUFFIX, NOTED_VALUES_SUFFIX
 # A callback that is called once, from any thread, with the reply to a command or a TaskqError.
 Done = Callable[[Any], None]
 # Sends a command to the cluster.

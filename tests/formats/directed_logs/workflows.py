@@ -179,8 +179,8 @@ def error_of_a_child_ends_like_the_mark_of_a_rollback(log):
 
 
 @reaches("EXACT_VALUES", level=6)
-def workflow_begins(log):
-    log.store(log.start(), StepResult("first"))
+def workflow_begins_and_reads_notes(log):
+    log.store(log.start(), StepResult("first"), StepResult(steps.NOTED_DIGESTS, "(digests)"))
 
 
 @reaches("REPEATED_NAMES", level=4)

@@ -1,11 +1,14 @@
 """Work that 0.6.0 has stored keeps its conversions, and 0.6.0 reads the present values."""
 
+from decimal import Decimal
+
 import pytest
 
 import taskq
 from taskq.commands import UpgradeCluster
 from tests.integration.releases.conftest import output_of
 from tests.integration.releases.test_workflows import PRESENT, site  # noqa: F401
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -63,6 +66,16 @@ async def async_order():
 def new_order(price):
     taskq.sleep("pause", 0.01)
     return repr(price)
+
+@app.workflow(name="two_parts", max_retries=0)
+def two_parts(price):
+    def record(part):
+        with open("effects", "a") as effects:
+            print(part, repr(price), file=effects)
+    taskq.step("first", record, "first")
+    go.wait()
+    taskq.step("second", record, "second")
+    return repr(price)
 """
 STORE_WORK = """
 import json, sqlite3, time
@@ -93,6 +106,11 @@ go.send(app.handle({!r}), PRICE)
 SUBMIT_NEW_ORDER = """
 from flows import *
 print(new_order.submit(PRICE).result(30))
+"""
+SUBMIT_TWO_PARTS = """
+from decimal import Decimal
+from flows import *
+print(two_parts.submit({!r}).id)
 """
 CALLS = """
 from flows import *
@@ -134,3 +152,41 @@ def test_the_release_ignores_notes_and_marks(site, variables_of, client, worker)
     variables = {} if client == PRESENT else variables_of(client)
     printed = output_of(CALLS, variables, site.app.worker_url(), site.folder)
     assert printed.splitlines() == ["'9.90' UTC+01:00"] * 2 + ["['9.90', 'free']"] * 2
+
+
+def begin_two_parts(site, version, price):  # noqa: F811
+    """Runs the first part of a workflow at the newest level, on a worker that then stops."""
+    (site.folder / "flows.py").write_text(PROGRAM)
+    site.begin(RELEASE, "from flows import *; show.submit(1).result(30); print({})")
+    site.client.call(UpgradeCluster(0))
+    worker = site.work(version)
+    printed = output_of(SUBMIT_TWO_PARTS.format(price), {}, site.app.worker_url(), site.folder)
+    handle = site.app.handle(printed.strip())
+    until(lambda: handle.status().suspended)
+    worker.terminate()
+    assert worker.wait(30) == 0
+    taskq.Signal("go").send(handle, None)
+    return handle
+
+
+def test_a_workflow_that_has_seen_text_on_the_release_keeps_seeing_it(site):  # noqa: F811
+    handle = begin_two_parts(site, RELEASE, Decimal("9.90"))
+    site.work(PRESENT)
+    assert handle.result(30) == "'9.90'"
+    assert site.effects() == {"first": [["'9.90'"]], "second": [["'9.90'"]]}
+
+
+def test_the_release_gives_back_a_workflow_that_has_seen_a_decimal(site):  # noqa: F811
+    handle = begin_two_parts(site, PRESENT, Decimal("9.90"))
+    claims = site.client.stats().totals["claimed"]
+    site.work(RELEASE)
+    until(lambda: site.client.stats().totals["claimed"] > claims)
+    site.work(PRESENT)
+    assert handle.result(30) == "Decimal('9.90')"
+    assert site.effects() == {"first": [["Decimal('9.90')"]], "second": [["Decimal('9.90')"]]}
+
+
+def test_the_release_continues_a_workflow_that_has_seen_no_notes(site):  # noqa: F811
+    handle = begin_two_parts(site, PRESENT, 10)
+    site.work(RELEASE)
+    assert handle.result(30) == "10"

@@ -7,12 +7,15 @@ from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
+from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import taskq
 from taskq import outbox
+from taskq.commands import ClaimTask
+from taskq.messages.steps import StepResult, Wait
 from tests.integration.workflows.conftest import deploy, error_of
 
 KEY = base64.urlsafe_b64encode(bytes(range(32))).decode()
@@ -31,6 +34,12 @@ class Receipt:
 @pytest.fixture
 def echo(app):
     return app.task(name="echo")(lambda value: value)
+
+
+def claim(app):
+    """Takes the next task as a worker of any version would."""
+    (run,) = app.client.call(ClaimTask(uuid4().bytes, 1, 1, ["default"])).tasks
+    return run
 
 
 def assert_result(handle, wanted):
@@ -64,6 +73,42 @@ def test_an_async_workflow_keeps_a_value_across_a_restart(app, work, echo):
     handle = order.submit(VALUE)
     work()
     assert_result(handle, VALUE)
+
+
+def test_a_workflow_keeps_the_old_conversions_once_a_run_has_used_them(app, broker, echo):
+    go = taskq.Signal("go")
+
+    @app.workflow
+    async def order(price):
+        stepped = await taskq.step_async("step", lambda: {"price": price}, returns=dict)
+        return [stepped, await go.wait_async()]
+
+    handle = order.submit(Decimal("9.90"))
+    run = claim(app)
+    old_digests = StepResult("(digests)", "(digests)", b"1234")
+    results = [StepResult("earlier", "step", b"1"), old_digests]
+    app.client.call(Wait(run.task_id, run.token, ended=0, told=1, results=results))
+    go.send(handle, Decimal(1))
+    later = echo.submit(VALUE)
+    broker.run(app)
+    assert_result(handle, [{"price": "9.90"}, "1"])
+    assert_result(later, VALUE)
+
+
+@pytest.mark.parametrize(("price", "suffix"), [(Decimal(1), "+v7"), (1, "+steps")])
+def test_only_a_workflow_that_has_read_notes_needs_a_new_worker(app, broker, price, suffix):
+    go = taskq.Signal("go")
+
+    @app.workflow(name="order")
+    def order():
+        taskq.step("charge", str, taskq.step("quote", lambda: price))
+        go.wait()
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, None)
+    run = claim(app)
+    assert run.name == "order" + suffix
 
 
 def test_a_batch_keeps_each_value(app, work):

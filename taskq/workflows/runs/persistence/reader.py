@@ -46,6 +46,8 @@ class StepReader:
         self.is_behind = False
         # The first page of the last complete read, without its steps. None before the first read.
         self.page: StepPage | None = None
+        # Whether the run converts values as 0.6.0 did. Its first read decides that.
+        self.has_old_conversions = False
         # The pages of the read that is in progress.
         self._pages: list[StepPage] = []
         # Whether a read has begun, and still needs further pages.
@@ -85,11 +87,6 @@ class StepReader:
     def repeats_names(self) -> bool:
         """Whether the workflow may repeat the names of its steps."""
         return self.page is None or self.page.repeats_names
-
-    @property
-    def has_old_conversions(self) -> bool:
-        """Whether the workflow has begun under the conversions of values that 0.6.0 had."""
-        return self.page is not None and not (self.page.exact_values or self._run.is_direct)
 
     @property
     def may_linger(self) -> bool:
@@ -172,6 +169,8 @@ class StepReader:
         pages = self._pages
         self._pages = []
         first = pages[0]._replace(steps=[])
+        if self.page is None:
+            self.has_old_conversions = not (first.exact_values or self._run.is_direct)
         self.page = first
         self._run.host.learn(first)
         if first.level < LEVEL_FLOOR:
