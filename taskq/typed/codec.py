@@ -53,23 +53,26 @@ _NAME_LENGTH_MAX = 20
 # A result that does not match its return annotation may be "marked": it is wrapped in the list
 # `[MARK, data, flags]` (see `misfits.py`). In JSON, that list is written as just `data`, followed
 # by the whitespace `_JSON_MARKS[flags]`. So an ordinary JSON parser sees only the data.
+# Each mark alternates between tabs and spaces, as no indentation does.
 _JSON_MARKS = {
     0: b"\t \t  ",
     1: b"\t \t \t",
     2: b"\t \t\t ",
     3: b"\t \t\t\t",
-    NEEDS_ANNOTATION: b"\t\t   ",
-    IS_INCOMPLETE: b"\t\t  \t",
-    HAS_STAND_INS: b"\t\t \t ",
+    NEEDS_ANNOTATION: b" \t \t\t \t\t   ",
+    IS_INCOMPLETE: b" \t \t\t \t\t  \t",
+    HAS_STAND_INS: b" \t \t\t \t\t \t ",
 }
 _JSON_FLAGS = {mark: flags for flags, mark in _JSON_MARKS.items()}
-_JSON_MARK_SIZE = len(_JSON_MARKS[0])
 # The notes of a JSON document have a space for each 0 bit and a tab for each 1, and this ending.
 _JSON_NOTES_END = b" \t  \t\t\t\t\t\t"
+_JSON_HIDDEN_ENDS = (_JSON_NOTES_END, *(_JSON_MARKS[flags] for flags in SILENT_FLAGS))
 _BITS_TO_WHITESPACE = bytes.maketrans(b"01", b" \t")
 _WHITESPACE_TO_BITS = bytes.maketrans(b" \t", b"01")
-# The first key of a msgpack payload with notes, and the type "bin 32" of their value.
-_MSGPACK_NOTES_STARTS = (b"\xa4args\xc6", b"\xa6kwargs\xc6")
+# How a msgpack payload with notes begins: its number of entries, its first key, and "bin 32".
+_MSGPACK_NOTES_STARTS = (b"\x82\xa4args\xc6", b"\x83\xa4args\xc6", b"\x82\xa6kwargs\xc6")
+# How a marked result begins in msgpack.
+_MSGPACK_MARK_START = b"\x93" + msgpack.packb(MARK)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,10 +118,8 @@ class Codec:
     def has_notes(self, packed: bytes) -> bool:
         """Returns whether encoded data has notes that its reader should apply."""
         if self is JSON:
-            is_noted = packed.endswith(_JSON_NOTES_END)
-        else:
-            is_noted = packed.startswith(_MSGPACK_NOTES_STARTS, 1) and packed[0] in (0x82, 0x83)
-        return is_noted and not old_conversions.get()
+            return packed.endswith(_JSON_NOTES_END) and not old_conversions.get()
+        return packed.startswith(_MSGPACK_NOTES_STARTS) and not old_conversions.get()
 
     def decode_noted(self, packed: bytes) -> Any:
         """Decodes data together with its notes. Raises ValueError for invalid bytes."""
@@ -126,12 +127,10 @@ class Codec:
         if not self.has_notes(packed):
             return data
         if self is JSON:
-            whitespace = packed[len(packed.rstrip(b" \t")) : -len(_JSON_NOTES_END)]
+            whitespace = _whitespace_after(packed).removesuffix(_JSON_NOTES_END)
             number = int(whitespace.translate(_WHITESPACE_TO_BITS), 2)
             return notes.attach(data, number.to_bytes((len(whitespace) + 7) // 8))
-        start = packed.index(b"\xc6") + 5
-        size = int.from_bytes(packed[start - 4 : start])
-        return notes.attach(data, packed[start : start + size])
+        return notes.attach(data, packed[_msgpack_notes(packed)])
 
     def decode_result(self, packed: bytes) -> Any:
         """Decodes a result with its mark or notes, for callers that apply the return annotation."""
@@ -140,7 +139,7 @@ class Codec:
         if not packed.endswith((b" ", b"\t")):
             return self.decode(packed)
         data = self.decode_noted(packed)
-        flags = _JSON_FLAGS.get(packed[-_JSON_MARK_SIZE:])
+        flags = _JSON_FLAGS.get(_whitespace_after(packed))
         return data if flags is None else [MARK, data, flags]
 
     def result_flaw(self, data: object, where: str) -> str:
@@ -186,6 +185,10 @@ def _read_json(data: bytes) -> Any:
     return json.loads(data)
 
 
+def _whitespace_after(packed: bytes) -> bytes:
+    return packed[len(packed.rstrip(b" \t")) :]
+
+
 def _needs_notes(data: object) -> bool:
     return notes.has_notes(data) and not old_conversions.get()
 
@@ -199,6 +202,12 @@ def _with_json_notes(packed: bytes, data: object) -> bytes:
     return packed + bits.translate(_BITS_TO_WHITESPACE) + _JSON_NOTES_END
 
 
+def _msgpack_notes(packed: bytes) -> slice:
+    """Returns the position of the notes in a msgpack payload that has some."""
+    start = packed.index(b"\xc6") + 5
+    return slice(start, start + int.from_bytes(packed[start - 4 : start]))
+
+
 def _write_msgpack(value: object) -> bytes:
     try:
         packed: bytes = msgpack.packb(value)
@@ -209,9 +218,7 @@ def _write_msgpack(value: object) -> bytes:
 
 def _read_msgpack(packed: bytes) -> Any:
     """Decodes msgpack without the marks that concern only the readers of `decode_result`."""
-    data = _unpack_msgpack(packed)
-    is_silently_marked = type(data) is list and is_marked(data) and data[2] in SILENT_FLAGS
-    return data[1] if is_silently_marked else data
+    return _unpack_msgpack(bare(packed) if packed.startswith(_MSGPACK_MARK_START) else packed)
 
 
 def _unpack_msgpack(data: bytes) -> Any:
@@ -253,16 +260,24 @@ def codec_of(content_type: str | None) -> Codec | None:
     return exact_match or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
 
 
-def bare_result(packed: bytes) -> bytes:
-    """Returns a result in any format for display, without its notes and silent marks."""
-    with suppress(ValueError):
-        flags = _JSON_FLAGS.get(packed[-_JSON_MARK_SIZE:])
-        if flags in SILENT_FLAGS or packed.endswith(_JSON_NOTES_END):
-            JSON.decode(packed)  # A raw result may end with the same bytes by chance.
+def bare(packed: bytes) -> bytes:
+    """Returns a payload, result or value for display, without its notes and silent marks."""
+    if packed.endswith(_JSON_HIDDEN_ENDS):
+        with suppress(ValueError):
+            JSON.decode(packed)  # Raw bytes or msgpack may end in the same way by chance.
             return packed.rstrip(b" \t")
-        if packed.startswith(MARK.encode(), 2):
-            return MSGPACK.encode(MSGPACK.decode(packed))
+    if packed.startswith(_MSGPACK_NOTES_STARTS):
+        return bytes([packed[0] - 1]) + packed[_msgpack_notes(packed).stop :]
+    if packed.startswith(_MSGPACK_MARK_START):
+        for flags in map(msgpack.packb, SILENT_FLAGS):
+            if packed.endswith(flags):
+                return packed[len(_MSGPACK_MARK_START) : -len(flags)]
     return packed
+
+
+def may_be_whole(beginning: bytes, size: int) -> bool:
+    """Returns whether the beginning of `size` encoded bytes may lack only some of their notes."""
+    return len(beginning) == size or beginning.endswith((b" ", b"\t"))
 
 
 def json_data(value: object, where: str) -> Any:
@@ -293,6 +308,8 @@ def _find_flaw(codec: Codec, value: object, depth: int) -> _Flaw | None:
         return None
     if type(value) is int and -_INT_SAFE < value < _INT_SAFE:
         return None
+    if type(value) is dict and depth < DEPTH_MAX:
+        return _flaw_of_container(codec, value, depth + 1)
     if isinstance(value, str):
         is_valid = value.isascii() or _is_unicode(value)
         return None if is_valid else _Flaw("contains a lone surrogate")
@@ -338,6 +355,8 @@ def _flaw_of_container(
         is_ascii_key = type(key) is str and key.isascii()
         if not is_ascii_key and (flaw := _flaw_of_key(codec, key)):
             return flaw
+        if type(member) is str and member.isascii():
+            continue
         if flaw := _find_flaw(codec, member, depth):
             return _Flaw(flaw.problem, path=f"[{_key_text(key)}]{flaw.path}")
     return None

@@ -42,7 +42,7 @@ from taskq.typed.shape import (
     old_conversions,
 )
 from taskq.typed.unannotated import revived, with_kind
-from taskq.typed.untyped import SCALARS, Untyped
+from taskq.typed.untyped import Untyped
 
 # The classes that are accepted for any collection annotation.
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
@@ -143,7 +143,6 @@ class DictShape(Shape):
         self.converts = kind is not dict or member.converts or not self._keeps_keys
         self.asks_for_plain = member.asks_for_plain
         self._kind = kind
-        self._keeps_scalars = isinstance(member, Untyped)
         self._key = key
         self._member = member
         self._key_types = key_types
@@ -172,7 +171,7 @@ class DictShape(Shape):
         for key, member in mapping.items():
             # The first argument is inserted into any error: "prices has a key that is a str".
             new_key = convert_part(" has a key that", convert_key, key)
-            if self._keeps_scalars and type(member) in SCALARS:
+            if type(member) in self._member.kept_types:
                 converted[new_key] = member
             else:
                 converted[new_key] = convert_part(f"[{key!r:.60}]", convert_member, member)
@@ -183,7 +182,10 @@ class DictShape(Shape):
         if self._keeps_keys:
             if type(key) is str:
                 return key
-            return self._key.write_key(key) if isinstance(self._key, Untyped) else evaluated(key)
+            if isinstance(self._key, Untyped):
+                return self._key.write_key(key)
+            # If the dict is converted, its reader checks the type of each key.
+            return self._key.write(evaluated(key)) if self.converts else evaluated(key)
         try:
             data = self._key.write(key)
         except Mismatch as mismatch:

@@ -20,11 +20,12 @@ from typing import Any, NamedTuple, get_args, get_origin
 
 from taskq.primitives.exact import exact
 from taskq.typed.declarations import declared_annotations
+from taskq.typed.notes import Noted
 from taskq.typed.shape import Changed, kind_of, log, old_conversions
 from taskq.warning import warn_once
 
 # The types of decoded JSON data.
-PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
+PLAIN = frozenset({type(None), bool, int, float, str, Noted, list, dict})
 _COLLECTIONS = (list, tuple, deque, Set)
 # These annotations say nothing about the classes of a value or of its members.
 _INCOMPLETE = (dict, list, tuple, set, frozenset, Mapping, object, Hashable)
@@ -277,6 +278,7 @@ def _flattens(difference: Difference, record: object, name: str) -> bool:
     annotation = getattr(_model_fields(record).get(name), "annotation", None)
     for owner in type(record).__mro__:
         annotation = annotation or declared_annotations(owner).get(name)
+    annotation = annotation or object  # An extra field of a pydantic model has no annotation.
     return _mentions(annotation, type(difference.sent)) or _is_incomplete(annotation)
 
 

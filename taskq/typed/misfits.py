@@ -228,7 +228,9 @@ def _is_allowed(difference: Difference) -> bool:
     """Returns whether a change is one that also an argument may undergo."""
     sent = difference.sent
     if type(difference.arrived) in PLAIN and type(sent) not in PLAIN:
-        return isinstance(sent, tuple | UUID | PurePath) or is_lazy_text(sent)
+        if isinstance(sent, tuple):
+            return type(difference.arrived) is list  # As the key of a dict, it becomes a text.
+        return isinstance(sent, UUID | PurePath) or is_lazy_text(sent)
     if difference.change in (Change.REMADE, Change.DEFAULT, Change.ORDER):
         return True
     # The function has returned the plain form of the annotated class, such as a dict for a model.

@@ -9,7 +9,7 @@ keys of the data.
 """
 
 from collections.abc import Callable
-from itertools import accumulate, count, pairwise
+from itertools import accumulate, chain, count, pairwise, repeat
 from typing import Any, NamedTuple
 
 import msgpack
@@ -86,6 +86,25 @@ def with_strings(data: object, convert: Callable[[str], Any]) -> Any:
 def without_notes(data: object) -> Any:
     """Returns a copy of plain data that has only ordinary strings."""
     return with_strings(data, str.__str__)
+
+
+def with_notes_of(original: object, edited: object) -> Any:
+    """Returns a copy of edited data, in which each string has the note of the one it replaces.
+
+    A member that was appended to a list takes after the list's last member.
+    """
+    if isinstance(edited, str):
+        return noted(edited, note_of(original))
+    if isinstance(edited, dict) and isinstance(original, dict):
+        keys = {key: key for key in original}
+        return {
+            keys.get(key, key): with_notes_of(original.get(key), member)
+            for key, member in edited.items()
+        }
+    if isinstance(edited, list) and isinstance(original, list) and original:
+        originals = chain(original, repeat(original[-1]))
+        return list(map(with_notes_of, originals, edited, strict=False))
+    return edited
 
 
 def positions_of_notes(data: object) -> dict[Note, list[int]]:

@@ -31,6 +31,8 @@ from taskq.typed.shape import (
     unreadable,
 )
 
+_ABSENT = object()
+
 
 class RecordShape(ClassShape):
     """The base of the shapes for classes with named fields.
@@ -55,10 +57,14 @@ class RecordShape(ClassShape):
         return {name: getattr(value, name) for name in self._fields if hasattr(value, name)}
 
     def _write_fields(self, value: object) -> dict[str, Any]:
-        fields = self.unchecked(value).items()
-        return {
-            name: convert_part(f".{name}", self._fields[name].write, item) for name, item in fields
-        }
+        data = {}
+        for name, shape in self._fields.items():
+            item = getattr(value, name, _ABSENT)
+            if type(item) in shape.kept_types:
+                data[name] = item
+            elif item is not _ABSENT:
+                data[name] = convert_part(f".{name}", shape.write, item)
+        return data
 
     def _check(self, value: object, data: object, fields: Mapping[str, Any]) -> Any:
         """Rebuilds `value` from its `data`, as the worker will, and returns the new object.
@@ -89,11 +95,14 @@ class RecordShape(ClassShape):
         return instance
 
     def _read_fields(self, data: Mapping[str, Any]) -> dict[str, Any]:
-        return {
-            name: convert_part(f".{name}", shape.read, data[name])
-            for name, shape in self._fields.items()
-            if name in data
-        }
+        fields = {}
+        for name, shape in self._fields.items():
+            item = data.get(name, _ABSENT)
+            if type(item) in shape.kept_types:
+                fields[name] = item
+            elif item is not _ABSENT:
+                fields[name] = convert_part(f".{name}", shape.read, item)
+        return fields
 
     def _make(self, fields: Mapping[str, Any]) -> Any:
         """Calls the constructor. Raises Mismatch if it or `__post_init__` rejects a field."""
@@ -126,6 +135,7 @@ class Dataclass(RecordShape):
         for field in fields:
             if field.init:
                 self._parameters[field.name] = getattr(field, "alias", field.name.lstrip(prefix))
+        self._takes_fields_by_name = self._parameters == {name: name for name in self.names}
         # "Init vars" are parameters of `__init__` that are not fields, so they are not serialized.
         init_vars = [
             parameter
@@ -238,6 +248,8 @@ class Dataclass(RecordShape):
 
     def _build(self, fields: dict[str, Any]) -> Any:
         """Creates an instance. Fields that `__init__` does not accept are assigned afterwards."""
+        if self._takes_fields_by_name:
+            return self._make(fields)
         arguments = {}
         for name, parameter in self._parameters.items():
             if name in fields:

@@ -20,7 +20,7 @@ from uuid import UUID
 from taskq.primitives.exact import exact
 from taskq.typed.difference import differences, judge
 from taskq.typed.model_schemas import is_closed
-from taskq.typed.notes import Noted, noted
+from taskq.typed.notes import Noted, note_of, noted
 from taskq.typed.schemas import ACCEPTS, KINDS, Definitions, JsonSchema, any_of, one_of
 from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of, old_conversions
 from taskq.typed.zones import in_zone, zone_note
@@ -49,6 +49,7 @@ class Plain(Shape):
         self.title = "None" if kind is type(None) else kind.__name__
         # The accepted types, with the annotated one last. An int is valid for `float`.
         self._kinds = (int, float) if kind is float else (kind,)
+        self.kept_types = () if self.converts else self._kinds
 
     def owns(self, value: object) -> bool:
         # `exact` converts an instance of a subclass of str, int or float to the built-in type.
@@ -88,6 +89,8 @@ class Derived(Plain):
         self._kind = kind
 
     def read(self, data: object) -> Any:
+        if note_of(data).kind:  # The sender has passed a date or a number, not this class.
+            raise self.wrong_type(data)
         try:
             value = None if data is None else self._kind(super().read(data))
         except TypeError, ValueError:

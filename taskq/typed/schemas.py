@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Hashable
 from typing import Any
 
+from taskq.typed.notes import Noted
+
 JsonSchema = dict[str, Any]
 
 ACCEPTS = "x-taskq-accepts"
@@ -28,6 +30,7 @@ KINDS = {
     int: "integer",
     float: "number",
     str: "string",
+    Noted: "string",
     list: "array",
     dict: "object",
 }

@@ -7,7 +7,7 @@ or msgpack can encode. For example, the shape for `date` writes a date as "2030-
 import logging
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
@@ -72,6 +72,8 @@ class Shape:
     converts = True
     # True if the annotation contains `Any`, by which a program asks for plain data.
     asks_for_plain = False
+    # The types whose values `write` and `read` return unchanged, so that a caller may skip them.
+    kept_types: Container[type] = ()
     # The field names, if the data is a dict of fields. A union uses them to choose a member.
     keys: frozenset[str] | None = None
 

@@ -192,6 +192,8 @@ class CallShape:
         """Applies `convert` to each argument, and returns the new `args` and `kwargs`."""
         pairs = zip(self._positional, args, strict=False)
         positional = [convert(name, shape, value) for (name, shape), value in pairs]
+        if len(positional) == len(args) and not kwargs:
+            return positional, {}
         name, shape = self._var_positional
         for index, value in enumerate(args[len(positional) :]):
             positional.append(convert(f"{name}[{index}]", shape, value))
@@ -203,6 +205,8 @@ class CallShape:
 
     def write(self, place: str, shape: Shape, value: object) -> Any:
         """Converts the argument named `place` to plain data. Raises Mismatch if it is rejected."""
+        if type(value) in shape.kept_types:
+            return value
         try:
             return whole(place, shape.write, value)
         except Mismatch as mismatch:

@@ -31,6 +31,7 @@ class Untyped(Shape):
 
     converts = False
     asks_for_plain = True
+    kept_types = SCALARS
 
     def write(self, value: object) -> Any:
         if type(value) in SCALARS:

@@ -8,6 +8,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, time, timezone
+from importlib import import_module
 from operator import is_
 from typing import Any
 
@@ -17,6 +18,8 @@ from taskq.typed.shape import log
 from taskq.warning import warn_once
 
 Moment = datetime | time
+# Precedes the name of a zone of pytz, whose arithmetic differs from that of a `ZoneInfo`.
+_PYTZ = "pytz:"
 _COLLECTIONS = (list, tuple, set, frozenset, deque)
 
 
@@ -27,29 +30,42 @@ def zone_note(moment: Moment) -> Note:
         return Note(fold=1) if moment.fold else NO_NOTE
     if type(zone) is timezone:
         return NO_NOTE
-    # `ZoneInfo` has a key, and dateutil's zones have a file. Those of pytz have neither. They keep
-    # their offset in arithmetic, so the text is enough.
-    name = getattr(zone, "key", None) or getattr(zone, "_filename", "")
-    return Note(zone=name.rpartition("zoneinfo/")[2], fold=moment.fold) if name else NO_NOTE
+    if hasattr(zone, "localize") and zone.utcoffset(None) is None:
+        return Note(zone=f"{_PYTZ}{zone}")
+    # `ZoneInfo` has a key, and dateutil's zones have a file.
+    source = getattr(zone, "key", None) or getattr(zone, "_filename", "")
+    name = source.rpartition("zoneinfo/")[2]
+    is_named = name and not name.startswith("/")  # "/etc/localtime" is another zone elsewhere.
+    return Note(zone=name, fold=moment.fold) if is_named else NO_NOTE
 
 
 def in_zone(moment: Any, note: Note) -> Any:
     """Returns a value that was parsed from its text, with the zone and fold of its note."""
     if not note.zone:
         return moment.replace(fold=note.fold)
-    import zoneinfo
-
+    is_of_pytz = note.zone.startswith(_PYTZ)
     try:
-        zone = zoneinfo.ZoneInfo(note.zone)
-    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
+        if is_of_pytz:
+            return _in_zone_of_pytz(moment, note.zone.removeprefix(_PYTZ))
+        zone = import_module("zoneinfo").ZoneInfo(note.zone)
+    except ImportError, KeyError, ValueError, OSError:
         text = f"The time zone {note.zone!r:.60} is unknown here, so only its offset arrives."
-        warn_once(log, f"{text} Install the package tzdata.")
+        warn_once(log, f"{text} Install the package {'pytz' if is_of_pytz else 'tzdata'}.")
         return moment
     local = moment.replace(tzinfo=zone, fold=note.fold)
     if moment.tzinfo is None or local.utcoffset() == moment.utcoffset():
         return local
     # The sender has other rules for this zone. The instant matters more than the time of day.
     return moment.astimezone(zone) if isinstance(moment, datetime) else moment
+
+
+def _in_zone_of_pytz(moment: Moment, name: str) -> Moment:
+    """Returns the value in a zone of pytz, unless that would change its time of day."""
+    zone = import_module("pytz").timezone(name)
+    if isinstance(moment, time):
+        return moment.replace(tzinfo=zone)
+    local = moment.astimezone(zone)
+    return local if local.utcoffset() == moment.utcoffset() else moment
 
 
 def with_zone_notes(data: object, model: object) -> Any:

@@ -24,7 +24,7 @@ import structlog
 
 from cluster.gateway.http.problem import BadRequest, Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
-from cluster.gateway.page.functions import new_task, paced
+from cluster.gateway.page.functions import EDITED_LENGTH_MAX, new_task, paced
 from cluster.gateway.page.search import filter_from
 from cluster.gateway.rest.functions import signal_check
 from cluster.gateway.rest.json_text import is_short, read_json, write_json
@@ -170,7 +170,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     role, _ = await asker.rights()  # the role is empty if authentication is off
     if role not in ("", "producer", "admin"):
         raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
-    details = await asker.act(DescribeTask(id_of(_text(params, "task"))))
+    details = await asker.act(DescribeTask(id_of(_text(params, "task")), EDITED_LENGTH_MAX))
     original = details.tasks[0]
     function = read_function(
         await asker.act(command_of(GetFunction, {"queue": original.queue, "name": original.name}))

@@ -25,6 +25,7 @@ from taskq.primitives.slices import Steps
 from taskq.results import FINAL_STATES, TaskDetails
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.typed.codec import CONTENT_TYPE_HEADER
+from taskq.typed.notes import with_notes_of
 
 # The size of the largest payload that can be edited in the form.
 EDITED_LENGTH_MAX = 65_536
@@ -125,10 +126,7 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     if view.state not in FINAL_STATES or function.is_encrypted or not is_whole:
         return None
     try:
-        # `arguments` decodes a payload for the function in its first parameter. The gateway does
-        # not have the app's function, so it passes `dict` as a stand-in.
-        args, kwargs = arguments(dict, payload, view.headers)
-        kwargs = function.by_name(args) | kwargs  # turns positional arguments into keywords
+        kwargs = _arguments_by_name(function, details)
         form = {"kwargs": json.dumps(kwargs, indent=2, ensure_ascii=False, allow_nan=False)}
         form["kwargs"].encode()  # raises for a lone surrogate
     except PayloadError, TypeError, ValueError, RecursionError:
@@ -150,6 +148,14 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     return form
 
 
+def _arguments_by_name(function: PublishedFunction, details: TaskDetails) -> dict[str, Any]:
+    """Returns a task's arguments as plain data with notes. Raises PayloadError or TypeError."""
+    # `arguments` decodes a payload for the function in its first parameter. The gateway does not
+    # have the app's function, so it passes `dict` as a stand-in.
+    args, kwargs = arguments(dict, details.payload or b"", details.tasks[0].headers)
+    return function.by_name(args) | kwargs
+
+
 def new_task(
     function: PublishedFunction, details: TaskDetails, form: Mapping[str, str]
 ) -> Steps[NewTask]:
@@ -165,6 +171,9 @@ def new_task(
     kwargs = yield from parser.document(contents=())
     if not isinstance(kwargs, dict):
         raise ValueError('they must be an object, such as {"order": 17}')
+    # The form shows a decimal or a date as text, so it takes their kinds and zones from the task.
+    with suppress(PayloadError, TypeError):
+        kwargs = with_notes_of(_arguments_by_name(function, details), kwargs)
     options: dict[str, Any] = {
         name: form[name] or None for name in ("unique", "lane") if name in form
     }

@@ -40,6 +40,7 @@ from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode
 from taskq.text.error_text import without_task_failed
 from taskq.text.step_text import failed_step
 from taskq.text.wait_notes import awaited_signals
+from taskq.typed.codec import bare
 from taskq.workflows.shown import picture
 from taskq.workflows.shown.outline import (
     ASK,
@@ -101,6 +102,7 @@ async def task(asker: Asker, survey: Survey, params: Params) -> dict[str, object
     result = None
     if view.has_result:
         result = (await asker.ask(QueryStatus(task_id))).result
+        result = result and bare(result)
     values = await read_values(asker.ask, ReadValues(task_id), omitted_as=b"too large to show")
     document = {
         **converted(view, PAGE),

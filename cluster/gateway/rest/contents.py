@@ -28,7 +28,7 @@ from cluster.gateway.rest.json_text import (
 )
 from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.primitives.slices import Steps, finish
-from taskq.typed.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, codec_of
+from taskq.typed.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, bare, codec_of
 
 # The properties of a submit request that together form the payload of a function call.
 CALL_NAMES = ("args", "kwargs")
@@ -60,7 +60,7 @@ def content_text(
         if codec is JSON:
             return name, (yield from JsonParser(text_of([data], "utf-8")).content())
         if codec is not None:
-            return name, (yield from _from_msgpack(data))
+            return name, (yield from _from_msgpack(bare(data)))
     except ValueError, msgpack.UnpackException:
         pass  # the content cannot be shown as JSON, so fall back to Base64
     parts = []

@@ -47,7 +47,7 @@ from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_na
 from taskq.primitives import slices
 from taskq.text.duration import duration_text
 from taskq.text.encoding import decode
-from taskq.typed.codec import JSON
+from taskq.typed.codec import JSON, bare
 
 
 @click.command("signal", cls=Command)
@@ -313,7 +313,7 @@ def _print_reply(
     if key_id:
         note(f"The answer is encrypted with the key {key_id}. Pass --app to decrypt it.")
     else:
-        write_bytes(data + b"\n")
+        write_bytes(bare(data) + b"\n")
 
 
 def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:

@@ -60,7 +60,7 @@ from taskq.text.duration import duration_text
 from taskq.text.step_text import failed_step
 from taskq.text.visible import visible_line
 from taskq.text.waiting_text import waiting_text
-from taskq.typed.codec import bare_result
+from taskq.typed.codec import bare
 from taskq.workflows.shown.redrives import has_timed_out
 from taskq.workflows.shown.values import shown_value
 
@@ -447,7 +447,7 @@ def result_document(task_id: UUID, result: bytes | None) -> dict[str, Any]:
     text: str | None = None
     if result is not None:
         try:
-            text = bare_result(result).decode()
+            text = bare(result).decode()
         except UnicodeDecodeError:
             text = None
     encoded = None if result is None else base64.b64encode(result).decode()
@@ -468,7 +468,7 @@ def write_result(result: bytes | None) -> None:
         if not sys.stdout.isatty():
             write_bytes(result)
     else:
-        write_bytes(bare_result(result))
+        write_bytes(bare(result))
 
 
 @click.command("result", cls=Command)

@@ -25,7 +25,7 @@ from taskq.messages.steps import STEP_COUNT_MAX, StepKind
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
-from taskq.typed.codec import codec_of
+from taskq.typed.codec import codec_of, may_be_whole
 from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline, with_retries
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 from taskq.workflows.shown.undos import UNDO, entry_document
@@ -155,7 +155,7 @@ def value_document(data: bytes | None, size: int, content_type: str = "") -> dic
     document: dict[str, Any] = {"value": None, "value_base64": None}
     if data:
         codec = codec_of(content_type or None)
-        if codec is not None and len(data) == size:
+        if codec is not None and may_be_whole(data, size):
             with suppress(ValueError, TypeError, RecursionError):
                 value = codec.decode(data)
                 as_json = json.dumps(value, allow_nan=False, ensure_ascii=False).encode()

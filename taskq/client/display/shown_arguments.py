@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from taskq.messages import sealed
 from taskq.text.call import CELERY_ID_HEADER, celery_call, written_call
-from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of, may_be_whole
 
 # The default limit on the displayed text, in characters.
 ARGS_LENGTH_MAX = 1_000
@@ -30,7 +30,7 @@ def shown_arguments(
         if call is not None:
             call_text, is_whole = call
             return _truncate(call_text, length_max, whole=is_whole)
-    if len(payload) == size:
+    if may_be_whole(payload, size):
         text = _format_call(payload, headers)
         if text is not None:
             return _truncate(text, length_max, whole=True)

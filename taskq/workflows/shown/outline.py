@@ -28,7 +28,7 @@ from taskq.messages.undos import serial_of
 from taskq.results import FINAL_STATES, TaskState
 from taskq.text.step_text import failed_step, step_origin
 from taskq.text.wait_notes import signal_waits
-from taskq.typed.codec import codec_of
+from taskq.typed.codec import codec_of, may_be_whole
 from taskq.workflows.plan import OUTLINE_KIND
 from taskq.workflows.runs.records.history import (
     ANSWER,
@@ -518,7 +518,7 @@ def value_text(step: StepStatus) -> str:
         return encryption_label
     codec = codec_of(step.content_type or None)
     is_whole = len(step.value) == step.size
-    if codec is not None and is_whole:
+    if codec is not None and may_be_whole(step.value, step.size):
         try:
             value = codec.decode(step.value)
             return "" if value is None else json.dumps(value, ensure_ascii=False, default=repr)

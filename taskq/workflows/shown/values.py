@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.messages import sealed
 from taskq.messages.output import NamedValue, ReadValues, ValuePage
+from taskq.typed.codec import bare
 
 
 async def read_values(
@@ -43,7 +44,7 @@ def shown_value(data: bytes | None, length: int | None) -> str:
     if data is None:
         return "hidden"
     encryption_label = sealed.shown(data)
-    text = encryption_label or data.decode(errors="backslashreplace") or "null"
+    text = encryption_label or bare(data).decode(errors="backslashreplace") or "null"
     if length is None or len(text) <= length:
         return text
     return f"{text[:length]}..."

@@ -96,5 +96,5 @@ def test_what_a_release_carried_is_carried_in_the_same_way(released):
 
 def test_it_finds_the_values_that_0_3_0_refused(released):
     found = "\n".join(breaks(released[:2], released[2]))
-    for text in ("Sequence arrives as a list", "would arrive as a str", "The result cannot be"):
+    for text in ("Sequence arrives as a list", "The result cannot be"):
         assert text in found

@@ -11,14 +11,19 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import msgpack
+import pydantic
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.gateway.rest.contents import write_content
 from taskq import App
 from taskq.app.arguments import read_result
+from taskq.client.display.shown_arguments import shown_arguments
 from taskq.functions.function import run
-from taskq.typed.codec import CODECS, JSON, MSGPACK, bare_result
+from taskq.typed.codec import CODECS, JSON, MSGPACK, bare
+from taskq.typed.notes import with_notes_of
+from taskq.workflows.shown.values import shown_value
 from tests.unit.typed.test_typed_calls import echo, travel
 
 NONE = Parameter.empty
@@ -140,7 +145,68 @@ def test_other_parsers_see_only_the_text():
     assert json.loads(echo(NONE)[0].spec({"price": PRICE}).payload) == call
     assert msgpack.unpackb(echo(NONE, codec="msgpack")[0].spec({"price": PRICE}).payload) == call
     assert json.loads(stored(NONE, {17: PRICE})) == {"17": "9.90"}
-    assert bare_result(stored(NONE, PRICE)) == b'"9.90"'
+    assert bare(stored(NONE, PRICE)) == b'"9.90"'
+
+
+@pytest.mark.parametrize("codec", CODECS)
+def test_rest_shows_neither_notes_nor_marks(codec):
+    spec = echo(NONE, codec=codec)[0].spec(PRICE)
+    payload = write_content("payload", spec.payload, spec.headers, as_bytes=False)
+    result = write_content("result", stored(NONE, Plan.FREE, codec), spec.headers, as_bytes=False)
+    assert payload == {"payload": {"args": ["9.90"]}}
+    assert result == {"result": "free"}
+
+
+def test_a_published_value_is_shown_without_its_notes():
+    assert shown_value(stored(NONE, PRICE), length=20) == '"9.90"'
+
+
+def test_arguments_are_shown_as_a_call_if_only_their_notes_are_cut_off():
+    payload = echo(NONE)[0].spec(PRICE).payload
+    assert shown_arguments(payload[:30], len(payload), {}) == "'9.90'"
+
+
+@pytest.mark.parametrize("ending", [b"\n\t\t   ", b"\t\t  \t", b"\t\t \t ", b" " * 9, b"\t" * 20])
+def test_ordinary_white_space_after_a_document_is_no_mark(ending):
+    assert read(NONE, b'{"a": 1}' + ending) == {"a": 1}
+
+
+def test_edited_arguments_keep_their_kinds():
+    task, received = echo(NONE)
+    original = JSON.decode_noted(task.spec({17: [PRICE], "note": "1"}).payload)
+    edited = {"args": [{"note": "2", "17": ["1.10", "2.20"], "new": "3"}]}
+    run(task.function, JSON.encode_payload(with_notes_of(original, edited)), {}, None, task.rules)
+    assert received == [{"note": "2", 17: [Decimal("1.10"), Decimal("2.20")], "new": "3"}]
+
+
+def test_a_result_with_a_tuple_as_a_key_needs_an_annotation():
+    packed = stored(NONE, {(1, 2): 3})
+    with pytest.raises(TypeError, match="annotate the result"):
+        read(NONE, packed)
+    assert read(dict[tuple[int, int], int], packed) == {(1, 2): 3}
+
+
+def test_a_date_in_an_extra_field_of_a_model_is_refused():
+    class Event(pydantic.BaseModel, extra="allow"): ...
+
+    task, _ = echo(Event)
+    assert task.spec(Event(name="sale")).payload == b'{"args":[{"name":"sale"}]}'
+    with pytest.raises(TypeError, match=r"value\.day is a date"):
+        task.spec(Event(day=DAY))
+
+
+def test_a_date_for_a_subclass_of_str_does_not_arrive_as_text():
+    class Label(str):
+        __slots__ = ()
+
+    task, received = echo(Label)
+    run(task.function, task.spec(DAY).payload, {}, None, task.rules)
+    assert received == [DAY]
+
+
+def test_the_submit_refuses_a_key_that_the_worker_would_reject():
+    with pytest.raises(TypeError, match="has a key that is an int"):
+        echo(dict[str, date], codec="msgpack")[0].spec({1: DAY})
 
 
 def test_plain_and_fully_annotated_values_have_no_notes():
@@ -200,7 +266,7 @@ def test_a_result_can_be_read_once_it_is_annotated(value, annotation, plain, cod
     assert read(annotation, packed, codec) == value
     assert read(Any, packed, codec) == plain
     assert CODECS[codec].decode(packed) == plain
-    assert bare_result(packed) == CODECS[codec].encode(plain)
+    assert bare(packed) == CODECS[codec].encode(plain)
 
 
 def test_a_result_that_does_not_fit_a_plain_annotation_arrives_unchanged():

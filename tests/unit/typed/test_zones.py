@@ -9,6 +9,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
+import pytz
+from dateutil import tz
 
 from taskq import App
 from taskq.functions.function import run
@@ -51,6 +53,7 @@ VALUES = [
     (datetime, REPEATED_HOUR.replace(tzinfo=None)),
     (time, BERLIN.timetz()),
     (datetime | int | None, BERLIN),
+    (datetime, pytz.timezone("Europe/Berlin").localize(BERLIN.replace(tzinfo=None))),
     (list[datetime], [OFFSET, BERLIN, PARIS]),
     (dict[datetime, set[Visit]], {BERLIN: {Visit(PARIS)}}),
     (pydantic.AwareDatetime, BERLIN),
@@ -65,6 +68,26 @@ def test_a_value_keeps_its_zone_and_fold(annotation, value):
     assert repr(travel(annotation, value)) == repr([value, value])
     argument, _ = travel(annotation, value, "msgpack")
     assert repr(argument) == repr(value)
+
+
+def test_a_zone_of_dateutil_arrives_as_a_zone_info():
+    value = BERLIN.astimezone(tz.gettz("Europe/Berlin"))
+    assert repr(travel(datetime, value)) == repr([BERLIN, BERLIN])
+
+
+def test_a_time_of_day_that_pytz_has_not_normalized_stays_as_it_is():
+    next_week = BERLIN.astimezone(pytz.timezone("Europe/Berlin")) + timedelta(weeks=1)
+    argument, _ = travel(datetime, next_week)
+    assert argument.isoformat() == next_week.isoformat()
+
+
+def test_a_union_with_str_keeps_a_datetime_with_a_zone():
+    assert repr(travel(datetime | str, BERLIN)) == repr([BERLIN, BERLIN])
+
+
+def test_a_union_with_any_accepts_a_datetime_with_a_zone():
+    argument, _ = travel(datetime | Any, BERLIN)
+    assert argument == BERLIN.isoformat()
 
 
 def test_the_text_and_the_unique_key_have_only_the_offset():

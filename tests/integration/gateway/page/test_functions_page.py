@@ -1,6 +1,7 @@
 """Published functions in the browser: their types, a signal that is checked, and a second run."""
 
 from datetime import date
+from decimal import Decimal
 from types import SimpleNamespace
 from uuid import UUID, uuid4
 
@@ -31,6 +32,10 @@ def site(browser, tmp_path_factory):
         @app.task(name="route", lane=lambda to: to[0], tags=lambda to: f"to:{to}", keep_args=True)
         def route(to: str) -> None:
             pass
+
+        @app.task(name="triple", keep_args=True)
+        def triple(price):
+            return price * 3
 
         @app.task(name="forget")
         def forget() -> None:
@@ -73,6 +78,21 @@ def test_a_task_runs_again_with_edited_arguments(browser, site):
     assert (new.result(timeout=20), new.status().headers) == (1, {"tenant": "north"})
     terms = site.rest.get(f"/v1/tasks/{new.id}/details").json()["terms"]
     assert (new.status().priority, terms["lane_concurrency"], terms["until_end"]) == (7, 1, True)
+
+
+def test_an_edited_decimal_without_an_annotation_stays_a_decimal(browser, site):
+    old = site.app.tasks["triple"].submit(Decimal("9.90"))
+    old.result(timeout=20)
+    view = site.rest.get(f"/page/view/task?id={old.id}", headers={"Taskq-Page": "1"})
+    assert view.json()["task"]["result"] == '"29.70"'
+    with looking(browser, f"{site.url}#/tasks/{old.id}") as page:
+        page.get_by_role("button", name="Edit and run again").click()
+        field = page.get_by_label("Arguments, as JSON")
+        field.fill(field.input_value().replace("9.90", "1.10"))
+        confirm(page, "Run again")
+        page.get_by_text("3.30").wait_for()
+        new = site.app.handle(page.url.rpartition("/")[2])
+    assert new.result(timeout=20) == Decimal("3.30")
 
 
 def test_all_that_may_depend_on_the_arguments_gets_a_field(site):
