@@ -80,6 +80,20 @@ def test_the_youngest_is_undone_and_the_others_complete(bank, accounts):
     assert sorted(bank.effects) == [*credits, f"refund {accounts[-1]}"]
 
 
+def test_the_youngest_names_the_finally_step_that_its_rollback_skips(bank):
+    def pay(to):
+        try:
+            bank.credit.submit(to).result()
+        finally:
+            taskq.step("unlock", int)
+
+    older, youngest = bank.transfers(pay, "a", "b")
+    bank.run()
+    assert state_of(older) == "COMPLETED"
+    assert "has skipped the step 'unlock'" in error_of(youngest)
+    assert "refund b" in bank.effects
+
+
 def test_a_holder_fails_rather_than_its_child(app, bank):
     @app.workflow
     def middle(to):

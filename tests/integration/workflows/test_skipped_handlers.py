@@ -2,7 +2,7 @@
 
 import asyncio
 import shlex
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 
 import pytest
 
@@ -147,6 +147,22 @@ def test_a_call_that_equals_the_first_step_of_a_handler_does_not_hide_the_skip(s
 
     scene.start(order)
     assert redrive_with_fix(scene) == "DEAD: notify refund"
+
+
+def test_the_stop_names_a_refund_that_follows_a_harmless_step(scene):
+    def order():
+        try:
+            try:
+                have_bug(scene)
+            finally:
+                scene.step("unlock")
+        except Exception:
+            scene.step("refund")
+            raise
+
+    scene.start(order)
+    assert redrive_with_fix(scene) == "DEAD: unlock refund"
+    assert "skips 'unlock', 'refund'" in error_of(scene.handle)
 
 
 def test_a_bug_in_the_handler_of_a_stored_error_is_not_stored(scene):
@@ -381,6 +397,64 @@ def test_the_advice_does_not_repeat_what_another_asyncio_task_has_done_since(sce
     assert follow_advice(scene) == "COMPLETED: mark charge ship"
 
 
+@pytest.mark.parametrize("owner", ["task group", "finally block"])
+def test_a_run_may_not_skip_the_handler_of_an_asyncio_task_that_a_bug_has_cancelled(scene, owner):
+    async def order():
+        is_charged = asyncio.Event()
+
+        async def ship():
+            await scene.step_async("charge")
+            is_charged.set()
+            try:
+                await go.wait_async()
+                await scene.step_async("ship")
+            except asyncio.CancelledError:
+                await scene.step_async("refund")
+                raise
+
+        async def check():
+            await is_charged.wait()
+            have_bug(scene)
+
+        if owner == "task group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(ship())
+                group.create_task(check())
+            return
+        shipping = asyncio.create_task(ship())
+        try:
+            await check()
+            await shipping
+        finally:
+            shipping.cancel()
+            await asyncio.wait([shipping])
+
+    assert scene.start(order) == "DEAD: charge refund"
+    redrive_with_fix(scene)
+    assert scene.wake() == "DEAD: charge refund"
+    assert scene.handle.status().redrive_from == "refund"
+
+
+def test_a_deploy_may_remove_the_cleanup_of_a_race_that_the_workflow_has_left(scene):
+    async def listen():
+        try:
+            await taskq.sleep_async("pause", 60)
+        finally:
+            if not scene.is_deployed:
+                await scene.step_async("hang up")
+
+    async def order():
+        listener = asyncio.create_task(listen())
+        await scene.step_async("charge")
+        listener.cancel()
+        await asyncio.wait([listener])
+        await go.wait_async()
+        await scene.step_async("ship")
+
+    scene.start(order)
+    assert scene.deploy() == "COMPLETED: charge hang up ship"
+
+
 def test_a_soft_timeout_is_not_stored(scene):
     async def order():
         try:
@@ -520,20 +594,74 @@ def test_a_cancelled_workflow_stops_if_its_rollback_would_skip_finally(scene):
     assert scene.run() == "DEAD:"
 
 
-def test_a_swallowed_cancellation_runs_its_undos_and_names_the_skipped_step(scene, caplog):
+@pytest.fixture(params=["plain", "async"])
+def stopped_booking(request, scene):
+    """Cancels a booking with an undo and a lock. It swallows that until the scene is deployed."""
+
+    def swallowing():
+        return nullcontext() if scene.is_deployed else suppress(Exception)
+
     def booking():
         taskq.undo(scene.task.spec("refund"))
         try:
-            with suppress(taskq.CancelRequested):
+            with swallowing():
                 go.wait()
             scene.step("ship")
         finally:
             scene.step("unlock")
 
-    scene.start(booking)
+    async def async_booking():
+        taskq.undo(scene.task.spec("refund"))
+        try:
+            with swallowing():
+                await go.wait_async()
+            await taskq.sleep_async("pause", 60)
+        finally:
+            await scene.step_async("unlock")
+
+    scene.start(booking if request.param == "plain" else async_booking)
+    scene.handle.cancel()
+    assert scene.run() == "DEAD:"
+
+
+def test_a_swallowed_cancellation_that_would_skip_finally_continues_as_advised(
+    scene, stopped_booking
+):
+    assert "would skip the step 'unlock'" in error_of(scene.handle)
+    scene.is_deployed = True
+    assert follow_advice(scene) == "CANCELLED: unlock refund"
+
+
+def test_a_second_cancellation_runs_the_undos_without_the_finally_block(scene, stopped_booking):
     scene.handle.cancel()
     assert scene.run() == "CANCELLED: refund"
-    assert "without the step 'unlock'" in caplog.text
+
+
+@ENDINGS
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_ending_stops_at_the_wait_for_a_child_in_a_finally_block(scene, end, is_async):
+    def booking(is_done=False):
+        if is_done:
+            return
+        report = scene.child("report")
+        try:
+            end()
+        finally:
+            report.result()
+            scene.step("unlock")
+
+    async def async_booking(is_done=False):
+        if is_done:
+            return
+        report = await scene.task.options(step="report").submit_async("report")
+        try:
+            end()
+        finally:
+            await report
+            await scene.step_async("unlock")
+
+    assert scene.start(async_booking if is_async else booking) == "DEAD: report"
+    assert "would skip the wait for 'report'" in error_of(scene.handle)
 
 
 @ENDINGS

@@ -16,7 +16,6 @@ stopped run stores a *skip note* to redrive from. Dropping that note closes the 
 """
 
 import asyncio
-import logging
 import re
 import shlex
 import sys
@@ -41,8 +40,8 @@ _CLOSED = "closed"
 # A run has stopped because of the handler. The rest of the name is that of the run's skip note.
 _REPORTED = "reported as "
 _NOTE_NAME = re.compile(r"(.+)/\(turn handler (\d+) (.+)\)")
-
-_log = logging.getLogger("taskq.worker")
+# An error names at most this many skipped steps.
+_LISTED_COUNT_MAX = 3
 
 
 class _Handler(NamedTuple):
@@ -157,11 +156,11 @@ class Handlers:
         return all(any(map(self._is_stored, explicit_causes(leaf))) for leaf in leaves(error))
 
     def _is_stored(self, error: BaseException) -> bool:
-        # A replay repeats asyncio's timeouts and cancellations, but not the subclass SoftTimeout.
-        origin = error.__context__ if isinstance(error, TimeoutError) else error
-        if type(origin) is asyncio.CancelledError or type(error) is CancelRequested:
+        # A replay repeats asyncio's timeouts, but not the subclass SoftTimeout. It need not repeat
+        # a CancelledError, whose reason may be a bug in another asyncio task.
+        if isinstance(error, TimeoutError) and type(error.__context__) is asyncio.CancelledError:
             return True
-        return self._run.final_errors.is_stored(error)
+        return type(error) is CancelRequested or self._run.final_errors.is_stored(error)
 
     def _leave_handlers(self) -> None:
         """Closes the handlers that have ended. The caller is outside of any handler."""
@@ -205,11 +204,13 @@ class Handlers:
 
     def _is_passed_without_error(self, handler: _Handler) -> bool:
         """Returns whether the code has reached all steps of a handler, as `finally` allows."""
-        steps = self._run.steps
-        if handler.first not in steps.used:
-            return False
+        return handler.first in self._run.steps.used and not self._unreached_work(handler)
+
+    def _unreached_work(self, handler: _Handler) -> list[str]:
+        """Returns the skipped steps and children of a handler, and of the handlers after it."""
         start = self._start_of(handler)
-        return not any(step.made > start and is_from_handler(step) for step in steps.unreached())
+        unreached = self._run.steps.unreached()
+        return [step.name for step in unreached if step.made > start and is_from_handler(step)]
 
     def _start_of(self, handler: _Handler) -> int:
         """Returns the number of the first event that a redrive from the handler would drop."""
@@ -229,10 +230,15 @@ class Handlers:
                 run.exchange.store(StepResult(handler.note(_REPORTED + step), NOTE))
             run.exchange.note_once(step)
         run.exchange.store(StepResult(dead_end_name(run.context.token), NOTE, step.encode()))
-        others = f" and {len(skipped) - 1:,} more" if len(skipped) > 1 else ""
+        # The first step may be harmless, while a later one has reversed work.
+        firsts = [handler.first for handler in skipped]
+        names = list(dict.fromkeys([*firsts, *self._unreached_work(skipped[0])]))
+        listed = ", ".join(map(repr, names[:_LISTED_COUNT_MAX]))
+        if len(names) > _LISTED_COUNT_MAX:
+            listed += f" and {len(names) - _LISTED_COUNT_MAX:,} more"
         text = (
-            f"This run skips {skipped[0].first!r}{others}, with which an earlier run handled an "
-            f"error. If that reversed no work, run `taskq dead redrive {run.context.id} --from "
+            f"This run skips {listed}, with which an earlier run handled an error. If that "
+            f"reversed no work, run `taskq dead redrive {run.context.id} --from "
             f"{shlex.quote(step)}`. Otherwise name the first reversed step."
         )
         return run.fail(NoRetry(text))
@@ -265,16 +271,20 @@ class Handlers:
             isinstance(cause, Exception) for cause in causes(handling.error)
         ):
             return
-        if ending is not None and ending.how is not Happened.ROLLED_BACK:
-            # taskq has begun this rollback, for a cancellation or a deadlock. It must not stop.
-            text = "Task %s %s rolls back without %s. Declare that work with undo(always=True)."
-            _log.warning(text, run.context.name, run.context.id, call)
+        if ending is not None and ending.how is Happened.FAILED:
+            # Other workflows wait for the end of this deadlock, so the rollback must go ahead.
+            error = NoRetry(f"{ending.outcome} Its rollback has skipped {call}.")
+            run.undos.ending = ending._replace(outcome=error)
             return
-        function = "taskq.restart()" if ending is None else "taskq.rollback()"
+        if ending is not None and ending.how is Happened.CANCELLED:
+            subject = "The rollback after a caught cancellation"
+            edit = "Raise it again"
+        else:
+            subject = "taskq.restart()" if ending is None else "taskq.rollback()"
+            edit = "Call it after that `try` or `with` block"
         text = (
-            f"{function} would skip {call}. Call it after that `try` or `with` block, or declare "
-            f"the work with taskq.undo(..., always=True). Then run `taskq dead redrive "
-            f"{run.context.id}`."
+            f"{subject} would skip {call}. {edit}, or declare the work with "
+            f"taskq.undo(..., always=True). Then run `taskq dead redrive {run.context.id}`."
         )
         run.undos.ending = None
         # This is a bug, so no undo runs, even if the workflow was cancelled.
