@@ -1,7 +1,7 @@
 """No cancellation ends a workflow whose `shield()` block a bug has left unfinished."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -227,3 +227,41 @@ def test_a_bug_before_the_first_step_of_the_block_leaves_no_doubt(scene):
 
     scene.start(order)
     assert cancel(scene) == "CANCELLED: release"
+
+
+@pytest.mark.parametrize("change", ["insert a child", "remove the block"])
+def test_a_deploy_that_keeps_a_cancellation_from_an_open_block_can_be_corrected(scene, change):
+    changes = set()
+
+    def order():
+        taskq.undo(scene.task.spec("release"))
+        if "insert a child" in changes:
+            scene.child("check").result()
+        if "remove the block" not in changes:
+            with taskq.shield():
+                scene.step("charge")
+                taskq.sleep("settle", 60)
+                taskq.undo(scene.task.spec("refund"))
+        go.wait()
+
+    scene.start(order)
+    changes.add(change)
+    assert cancel(scene) == "DEAD: charge"
+    changes.clear()
+    scene.redrive()
+    assert settle(scene) == "CANCELLED: charge refund release"
+
+
+def test_blocks_that_wait_do_not_count_as_further_steps(scene, app):
+    def order(has_shield):
+        taskq.undo(scene.task.spec("release"))
+        with taskq.shield() if has_shield else nullcontext():
+            scene.child("charge").result()
+        go.wait()
+
+    workflow = app.workflow(order)
+    scene.handle = workflow.submit(has_shield=True)
+    unshielded = workflow.submit(has_shield=False)
+    scene.run()
+    read = app.client.steps.read
+    assert read(scene.handle.id).count == read(unshielded.id).count

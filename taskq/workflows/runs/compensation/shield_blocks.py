@@ -8,7 +8,8 @@ is identified by its first stored step. That has two uses:
   is then *broken*, and the undo log is in doubt until a run has passed the block.
 
 A bug can also end a replay before it reaches the block. So a workflow with an undo log stores a
-note when it is suspended or retried inside a block, and another when it leaves that block.
+note when it is suspended or retried inside a block, and another when it leaves that block. Both
+are turn notes, which do not count towards the limit of steps.
 """
 
 from collections.abc import Iterator, Set
@@ -19,15 +20,16 @@ from typing import TYPE_CHECKING
 from taskq.functions.rules import NoRetry, Retry
 from taskq.messages.steps import Restart
 from taskq.workflows.runs.errors import CancelRequested, causes, leaves
-from taskq.workflows.runs.records.history import LAST, note_of
+from taskq.workflows.runs.records.history import LAST
+from taskq.workflows.runs.records.turn_notes import turn_note_name
 from taskq.workflows.runs.records.undo_log import Event, Happened
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 # The suffixes of the two notes, after the name of the block's first step.
-_OPEN = note_of("", "shield open")
-_LEFT = note_of("", "shield left")
+_OPEN = turn_note_name("", "shield open")
+_LEFT = turn_note_name("", "shield left")
 
 
 class _Block:
@@ -89,8 +91,14 @@ class ShieldBlocks:
             self._unfinished.remove(block)
         step = block.first_step
         # An outer block with the same first step shares the notes, and has not ended yet.
-        if step + _OPEN in self._history.steps and self.first_step() != step:
+        if self._is_noted_open(step) and self.first_step() != step:
             self._run.exchange.note_once(step + _LEFT)
+
+    def _is_noted_open(self, step: str) -> bool:
+        """Returns whether an earlier run has ended in a block, and no run has left it since."""
+        notes = self._history.turn_notes
+        is_left = step + _LEFT in notes or self._run.exchange.has_note(step + _LEFT)
+        return step + _OPEN in notes and not is_left
 
     def _is_bug(self, error: BaseException) -> bool:
         is_cancellation = any(isinstance(leaf, CancelRequested) for leaf in leaves(error))
@@ -134,7 +142,7 @@ class ShieldBlocks:
             return ""
         return (
             f"The taskq.shield() block of {self._broken[0]!r} is unfinished, so a cancellation "
-            "cannot end the workflow. Fix the code, and redrive the task."
+            "cannot end the workflow until a run passes it. Fix the code, and redrive the task."
         )
 
     def conclude(self, error: BaseException | None) -> None:
@@ -169,7 +177,8 @@ class ShieldBlocks:
         run = self._run
         if run.undos.log.length and not isinstance(run.report, Restart):
             for step in sorted(self._open_steps()):
-                run.exchange.note_once(step + _OPEN)
+                if step + _OPEN not in self._history.turn_notes:
+                    run.exchange.note_once(step + _OPEN)
 
     def _open_steps(self) -> set[str]:
         """Returns the first steps of the blocks that the code is still in."""
@@ -199,11 +208,8 @@ class ShieldBlocks:
     def _left_by_earlier_runs(self) -> Iterator[str]:
         """Yields the first steps of the blocks that earlier runs have not finished."""
         yield from self._run.undos.log.broken_shields
-        for name in self._history.steps:
-            if name.endswith(_OPEN):
-                step = name.removesuffix(_OPEN)
-                if not self._run.exchange.has_note(step + _LEFT):
-                    yield step
+        opened = (name for name in self._history.turn_notes if name.endswith(_OPEN))
+        yield from filter(self._is_noted_open, (name.removesuffix(_OPEN) for name in opened))
 
     def _is_ahead(self, step: str) -> bool:
         """Returns whether the replay has yet to reach a step."""
