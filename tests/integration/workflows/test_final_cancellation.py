@@ -153,6 +153,63 @@ def test_a_restart_does_not_escape_a_cancellation(scene):
     assert "restart" in error_of(scene.handle)
 
 
+@pytest.mark.parametrize("block", ["except", "finally"])
+def test_a_restart_in_a_handler_of_any_error_does_not_withdraw_a_cancellation(scene, block):
+    def subscription(month=1):
+        try:
+            scene.step(f"charge {month}")
+            go.wait()
+        except Exception:
+            if scene.is_deployed:
+                raise
+            if block == "except":
+                taskq.restart(month + 1)
+        finally:
+            if block == "finally" and not scene.is_deployed:
+                taskq.restart(month + 1)
+
+    scene.start(subscription)
+    assert cancel(scene) == "DEAD: charge 1"
+    assert "restart" in error_of(scene.handle)
+    assert deploy_and_redrive(scene) == "CANCELLED: charge 1"
+
+
+@pytest.mark.parametrize("block", ["except", "shield"])
+def test_code_that_names_or_shields_its_cancellation_may_withdraw_it_by_a_restart(scene, block):
+    def poll(number=1):
+        scene.step(f"poll {number}")
+        try:
+            go.wait()
+        except taskq.CancelRequested:
+            if block == "except":
+                taskq.restart(number + 1)
+        with taskq.shield():
+            taskq.restart(number + 1)
+
+    scene.start(poll)
+    assert cancel(scene) == "SCHEDULED: poll 1 poll 2"
+
+
+def test_a_shielded_listener_does_not_let_another_loop_continue(scene, broker):
+    async def subscribe(plan):
+        with suppress(taskq.CancelRequested):
+            for month in (1, 2):
+                await scene.step_async(f"{plan} {month}")
+                await taskq.sleep_async(f"{plan} month {month}", MONTH)
+
+    async def account():
+        with taskq.shield():
+            listener = asyncio.create_task(go.wait_async())
+        await asyncio.gather(subscribe("music"), subscribe("films"))
+        listener.cancel()
+
+    scene.start(account)
+    cancel(scene)
+    broker.advance(MONTH)
+    assert scene.run().startswith("DEAD")
+    assert sorted(scene.effects) == ["films 1", "music 1"]
+
+
 def test_a_wait_beside_a_shielded_listener_does_not_escape_a_cancellation(scene):
     async def order():
         with taskq.shield():
@@ -235,6 +292,35 @@ def test_a_finally_block_runs_after_a_handler_that_returns(scene, is_async):
 
     scene.start(async_order if is_async else plain_order)
     assert cancel(scene) == "COMPLETED: refund unlock report"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_finally_block_may_wait_after_a_handler_that_returns(scene, broker, is_async):
+    def plain_order():
+        try:
+            go.wait()
+        except taskq.CancelRequested:
+            return
+        finally:
+            taskq.sleep("settle", 60)
+            go.wait()
+            scene.step("unlock")
+
+    async def async_order():
+        try:
+            await go.wait_async()
+        except taskq.CancelRequested:
+            return
+        finally:
+            await taskq.sleep_async("settle", 60)
+            await go.wait_async()
+            await scene.step_async("unlock")
+
+    scene.start(async_order if is_async else plain_order)
+    assert cancel(scene) == "SCHEDULED:"
+    broker.advance(60)
+    assert scene.run() == "SCHEDULED:"
+    assert scene.wake() == "COMPLETED: unlock"
 
 
 def test_a_loop_stops_after_its_finally_block_and_before_a_context_manager(scene):

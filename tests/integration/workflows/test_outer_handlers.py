@@ -172,3 +172,25 @@ def test_a_failure_and_a_cancellation_refund_only_once(scene, moment):
     scene.start(order)
     cancel_at("after the end")
     assert scene.run() == "DEAD: refund"
+
+
+def test_an_error_that_bypasses_the_handler_of_a_cancellation_says_how_to_run_it(scene, broker):
+    def order():
+        compensated = (taskq.CancelRequested, TimeoutError if scene.is_deployed else KeyError)
+        try:
+            try:
+                go.wait(timeout=5)
+            except TimeoutError:
+                scene.step("notify")
+                raise
+        except compensated:
+            scene.step("refund")
+            raise
+
+    scene.start(order)
+    broker.advance(5)
+    scene.handle.cancel()
+    assert scene.run() == "DEAD: notify"
+    assert "`except CancelRequested` has not run" in scene.handle.status().reason
+    scene.is_deployed = True
+    assert scene.redrive() == "CANCELLED: notify refund"
