@@ -512,7 +512,8 @@ def test_a_result_is_never_read_as_another_class(app, work):
 
     alone, parent = charge.submit(), order.submit()
     work()
-    assert alone.result() == {"order": 17}
+    with pytest.raises(TypeError, match="does not fit the return annotation"):
+        alone.result()
     assert "does not fit the return annotation" in error_of(parent)
     assert json.loads(app.client.result(alone.id)) == {"order": 17}
     packed = app.task(name="packed", codec="msgpack")(charge.function).submit()
