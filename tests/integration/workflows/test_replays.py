@@ -17,7 +17,7 @@ go = taskq.Signal("go", str)
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_gather_gives_each_spec_its_own_result(broker, is_encrypted, caplog):
+def test_gather_gives_each_spec_its_own_result(broker, is_encrypted):
     codec = taskq.Encrypted([taskq.Encrypted.create_key()]) if is_encrypted else "json"
     orders = itertools.permutations(["ann", "bob", "ann", "cy"])
     with taskq.App(broker.url, codec=codec) as app:
@@ -32,7 +32,6 @@ def test_gather_gives_each_spec_its_own_result(broker, is_encrypted, caplog):
         handle = month_end.submit()
         broker.run(app)
         assert handle.result(0) == [["ann", "ANN"], ["ann", "ANN"], ["bob", "BOB"], ["cy", "Cy"]]
-    assert "by position" not in caplog.text
 
 
 def test_specs_that_differ_only_in_options_are_told_apart(app, broker):

@@ -313,8 +313,39 @@ def test_the_advice_for_the_child_of_a_refunded_order_warns_of_the_refund(scene)
     scene.start(order)
     (task,) = scene.app.client.search(name="child")
     stop.cause(task.id)
-    assert scene.run() == "DEAD: ann bob refund"
+    scene.run()
+    scene.handle.cancel()
+    assert scene.run() == "CANCELLED: ann bob refund"
     assert "only if its work is still wanted" in advice_in_web_ui(scene, task.id)["stop"]
+
+
+def test_the_advice_for_a_child_does_not_name_a_parent_that_has_died_of_another_error(scene):
+    stop = ReorderedLoop(scene)
+    child = scene.app.workflow(name="child")(stop.job)
+
+    def order():
+        child.submit()
+        scene.step("audit")
+
+    scene.start(order, broken={"audit"})
+    (task,) = scene.app.client.search(name="child")
+    stop.cause(task.id)
+    assert scene.run() == "DEAD: ann bob"
+    assert advice_in_web_ui(scene, task.id)["stop"].endswith(stop.last_words)
+
+
+def test_the_status_says_how_to_give_a_resumed_child_its_new_arguments(scene, taskq):
+    @scene.app.workflow(name="fulfil", max_retries=0)
+    def fulfil(carrier):
+        scene.step(carrier, "book")
+
+    scene.start(lambda: fulfil.submit("van" if scene.is_deployed else "post").result(), {"post"})
+    scene.is_deployed = True
+    assert scene.redrive(broken={"post"}) == "DEAD:"
+
+    status = one_line(taskq("status", str(scene.handle.id)).stdout)
+    assert f"`taskq dead redrive {scene.handle.id} --from fulfil`" in status
+    assert "(in the child 'fulfil')" in scene.handle.status().reason
 
 
 @pytest.fixture

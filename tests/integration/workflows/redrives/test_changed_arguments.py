@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import time
+from dataclasses import dataclass
 
 import pytest
 
@@ -54,6 +55,26 @@ def test_a_changed_loop_stops_before_another_payment(
 ):
     assert pay_across_deploy(scene, before, paid_count, after, **new_keywords) == outcome
     assert "check_arguments=False" in error_of(scene.handle)
+
+
+@dataclass
+class Customer:
+    name: str
+    bank: object
+
+
+@pytest.mark.parametrize(("order", "outcome"), [("ab", "COMPLETED: a b"), ("ba", "DEAD: a")])
+def test_a_client_among_the_arguments_does_not_hide_the_customer(scene, order, outcome):
+    def pay(customer, _session):
+        scene.do(customer.name)
+
+    def payouts():
+        for name in order if scene.is_deployed else "ab":
+            taskq.step("pay", pay, Customer(name, bank=object()), object())
+            go.wait()
+
+    scene.start(payouts)
+    assert scene.deploy(wakes=2) == outcome
 
 
 def test_a_stopped_loop_continues_in_its_old_order(scene):

@@ -39,6 +39,35 @@ def test_a_child_is_skipped_if_a_coroutine_has_caught_the_error(scene):
     assert redrive_all(scene) == {"handled": 1}
 
 
+async def in_gather(coroutines):
+    await asyncio.gather(*coroutines)
+
+
+async def in_task_group(coroutines):
+    async with asyncio.TaskGroup() as group:
+        for coroutine in coroutines:
+            group.create_task(coroutine)
+
+
+@pytest.mark.parametrize("run_all", [in_gather, in_task_group])
+def test_all_failed_children_of_an_asyncio_group_are_skipped_if_its_error_was_caught(
+    scene, run_all
+):
+    async def post():
+        await (await scene.task.submit_async("post"))
+
+    async def campaign():
+        await scene.task.submit_async("mail")
+        with suppress(Exception):
+            await run_all([post(), post(), post()])
+        await go.wait_async()
+
+    scene.start(campaign, broken={"post", "mail"})
+    assert scene.wake() == "COMPLETED:"
+    assert redrive_all(scene) == {"handled": 3}
+    assert scene.effects == ["mail"]
+
+
 def test_a_child_is_skipped_after_its_workflow_has_restarted(scene):
     def post(is_first=True):
         if is_first:
