@@ -13,6 +13,7 @@ The cluster numbers the events of a workflow in order. `Step.made` is the number
 creation, and `Step.number` is the number of its result, or 0 if it has none yet.
 """
 
+import re
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
@@ -41,6 +42,7 @@ from taskq.workflows.runs.host import Done, Host
 from taskq.workflows.runs.records.history import (
     CHILD,
     FIRST,
+    GATHER,
     OK,
     STEP,
     TIMEOUT,
@@ -59,10 +61,13 @@ from taskq.workflows.runs.waiting.waits import Waitable
 # A second replay may make more new steps than there are stand-ins. Up to this many extra steps
 # reuse the last stand-in. The limit is needed because a loop could make new steps endlessly.
 _SPARE_STAND_INS = 20
+# How many removed calls a warning names.
+_TITLE_COUNT_MAX = 10
+_NUMBER = re.compile(r" #\d+$")
 # The kinds of step that have side effects.
 _WORK_KINDS = (STEP, UNTYPED_STEP, CHILD)
 # The word for each kind of step in the messages of a check.
-_KIND_TITLES = {CHILD: "child", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
+_KIND_TITLES = {CHILD: "child", GATHER: "gather", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
 
 # The highest `Step.made` among the stored steps that this thread or asyncio task has used.
 _latest_made: ContextVar[int] = ContextVar("taskq_passed", default=0)
@@ -334,7 +339,7 @@ def check(
     if about_answers is not None and about_answers.problem is Problem.CONTRADICTS:
         return about_answers
     about_undos = _check_undos(run, is_suspended=is_suspended)
-    return about_undos or _ignored_cancel(run) or finding or about_answers
+    return about_undos or _ignored_cancel(run) or finding or about_answers or _changed_undo(run)
 
 
 def _ignored_cancel(run: Run) -> Finding | None:
@@ -408,6 +413,19 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
     return None
 
 
+def _changed_undo(run: Run) -> Finding | None:
+    """Warns of a pending undo that stands for a declaration with other values."""
+    changes = run.undos.matcher.changes
+    for serial in changes.paired if changes else ():
+        if undo := run.undos.log.pending.get(serial):
+            text = (
+                f"The undo {undo.name} has other arguments than before, and keeps the stored ones. "
+                "If it reverses other work, declare the stored undo ahead of it."
+            )
+            return Finding(Problem.UNCHECKED, text)
+    return None
+
+
 def _unknown_undo(run: Run) -> Finding | None:
     """Looks for a pending undo that the app does not define.
 
@@ -472,18 +490,20 @@ def _check_steps(
         if new.name in overtaken:
             return _inserted(new, f"the {_title(overtaken[new.name])}")
     # `doubt` is a warning that stored results may belong to other calls.
-    if run.steps.doubt:
-        return Finding(Problem.UNCHECKED, run.steps.doubt)
-    return _removed_call(run, ahead, is_suspended=is_suspended)
+    warnings = run.steps.doubt, _warning_of_removed_calls(run, ahead, is_suspended=is_suspended)
+    return Finding(Problem.UNCHECKED, " ".join(filter(None, warnings))) if any(warnings) else None
 
 
-def _removed_call(run: Run, ahead: list[Step], *, is_suspended: bool) -> Finding | None:
-    """Warns of a removed step or child, because a later call with its name would stop the workflow.
+def _warning_of_removed_calls(run: Run, ahead: list[Step], *, is_suspended: bool) -> str:
+    """Warns of removed steps and children, because a later call may have the name of one.
 
     The replay ends at the current wait or the next step, so it cannot tell whether a call follows.
+    It must not go on with invented results: the code behind an approval would then run without one.
     """
     if run.context.name == GRAPH_NAME or run.is_last:
-        return None  # A graph does not submit its finished parts again.
+        return ""  # A graph does not submit its finished parts again.
+    # Numbered names count as one, so that a removed loop hides no other call.
+    removed: dict[str, Step] = {}
     for step in ahead:
         is_passed = is_suspended or step.made < run.steps.position
         # A child without arguments has no digest, but any submit of its task would get its name.
@@ -491,12 +511,18 @@ def _removed_call(run: Run, ahead: list[Step], *, is_suspended: bool) -> Finding
         is_task_gone = has_default_name and not run.definition.find_task(step.name)
         may_clash = (step.digest or has_default_name) and not is_task_gone
         if is_passed and may_clash and not is_from_handler(step):
-            text = (
-                f"The code no longer makes the stored {_title(step)} at its place. A later call "
-                "with that name stops the workflow, or is skipped if it has the same arguments. "
-            )
-            return Finding(Problem.UNCHECKED, text + advice_on_moved_call(step))
-    return None
+            removed.setdefault(_NUMBER.sub("", step.name), step)
+    steps = list(removed.values())
+    if not steps:
+        return ""
+    titles = ", ".join(map(_title, steps[:_TITLE_COUNT_MAX]))
+    if len(steps) > _TITLE_COUNT_MAX:
+        titles += f" and {len(steps) - _TITLE_COUNT_MAX:,} more"
+    return (
+        f"The code no longer makes the stored {titles} before the place where the check ends. "
+        "That is safe unless a later call has such a name. That call stops the workflow, or is "
+        f"skipped if it has the same arguments. {advice_on_moved_call(steps[0])}"
+    )
 
 
 def _is_failure(ended: Ended) -> bool:

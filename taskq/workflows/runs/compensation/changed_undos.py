@@ -60,6 +60,11 @@ class ChangedUndos:
         # Whether a declaration has stopped the run.
         self.has_stopped = False
 
+    @property
+    def paired(self) -> list[int]:
+        """The serials of the stored undos that stand for declarations with other values."""
+        return list(self._pairs)
+
     # --- following the code -----------------------------------------------------------------------
 
     def count_in(self, declaration: Declaration) -> None:

@@ -260,6 +260,14 @@ def test_a_removed_child_that_a_later_submit_would_get_is_a_warning(shop: Shop) 
     assert "if not taskq.patched" in finding["text"]
 
 
+def test_every_removed_call_is_named_beside_a_changed_one(shop: Shop) -> None:
+    shop.begin(saga(shop, "pay:1 audit:1 audit:2 mail:a wait"))
+    shop.deploy(saga(shop, "pay:2 wait mail:b"))
+    (finding,) = shop.check()["findings"]
+    assert "The step 'pay' has other arguments" in finding["text"]
+    assert "the stored step 'audit', step 'mail' before" in finding["text"]
+
+
 def test_equal_findings_are_grouped(shop: Shop) -> None:
     def version(word: str) -> Any:
         def flow(number: int) -> None:
@@ -534,7 +542,8 @@ def saga(shop: Shop, script: str) -> Any:
 @pytest.mark.parametrize(
     ("old", "new", "problem"),
     [
-        ("undo:1 pay wait", "undo:2 pay wait", ""),
+        ("undo:1 pay wait", "undo:2 pay wait", "unchecked"),
+        ("gather:ab wait", "gather:cd wait", "unchecked"),
         ("undo:1 pay wait", "undo_far pay wait", "repeats"),
         ("undo:1 pay wait", "undo:1 undo:2 pay wait", ""),
         ("undo:1 pay wait", "undo_by_keyword:1 pay wait", ""),
@@ -542,7 +551,7 @@ def saga(shop: Shop, script: str) -> Any:
         ("undo:1 pay wait", "undo:1 pay rollback", "contradicts"),
         ("undo:1 pay wait", "undo:1 pay fail", "dies"),
         ("undo:1 pay commit undo:1 wait", "undo:2 pay commit undo:1 wait", ""),
-        ("undo:1 open_commit", "undo:2 open_commit", ""),
+        ("undo:1 open_commit", "undo:2 open_commit", "unchecked"),
         ("undo_far pay rollback", "other", ""),
         ("undo_far:always pay", "other", ""),
         ("mail:a mail:b wait", "mail:b mail:a wait", "dies"),
