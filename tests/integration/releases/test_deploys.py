@@ -1,4 +1,4 @@
-"""Workflows of the previous release meet changed arguments, and its workers finish the present's.
+"""Workflows of releases meet changed arguments, and the previous release finishes the present's.
 
 The file `stage` stands for the deployed code: `old`, `new`, or `advised`.
 """
@@ -31,7 +31,7 @@ def record(flow, effect, reason=""):
 
 def finish():
     go.wait()
-    go.wait()
+    go.wait(name="again")
 
 @app.workflow(name="moved")
 def moved():
@@ -110,16 +110,34 @@ def test_a_workflow_that_has_passed_a_change_under_the_previous_release_finishes
     assert effects_of(site) == {"moved": ["welcome"], "gathered": ["eu", "us"]}
 
 
-def test_a_workflow_of_the_previous_release_stops_only_if_it_would_go_wrong(site):
-    handles = begin(site, PREVIOUS.version, ["moved", "gathered", "reworded"], passes_change=False)
+def was_released(handle):
+    waits = handle.status().waits
+    return waits is not None and waits.unknown_releases > 0
+
+
+def test_a_changed_gather_of_a_release_without_digests_finishes(site):
+    (handle,) = begin(site, "0.3.0", ["gathered"], passes_change=False).values()
+    (site.folder / "stage").write_text("new")
+    site.work(PRESENT)
+    GO.send(handle)
+    GO.send(handle)
+    handle.result(timeout=30)
+
+    assert effects_of(site) == {"gathered": ["eu", "us"]}
+
+
+# Undos and repeated names came with 0.5.0.
+@pytest.mark.parametrize("version", ["0.5.0", PREVIOUS.version])
+def test_a_workflow_of_a_release_stops_only_if_it_would_go_wrong(site, version):
+    handles = begin(site, version, ["moved", "gathered", "reworded"], passes_change=False)
     (site.folder / "stage").write_text("new")
     site.work(PRESENT)
     for handle in handles.values():
         GO.send(handle)
         GO.send(handle)
     handles["reworded"].result(timeout=30)
-    until(lambda: handles["moved"].status().waits.unknown_releases, within_secs=30)
-    until(lambda: handles["gathered"].status().waits.unknown_releases, within_secs=30)
+    until(lambda: was_released(handles["moved"]), within_secs=30)
+    until(lambda: was_released(handles["gathered"]), within_secs=30)
 
     (site.folder / "advised").write_text("advised")
     (site.folder / "advised").replace(site.folder / "stage")

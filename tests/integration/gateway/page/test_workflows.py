@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -223,6 +224,58 @@ def test_a_handled_error_warns_of_new_keys_and_does_not_highlight_retry(
         assert not page.get_by_role("button", name="Retry").get_attribute("class")
         page.get_by_role("button", name="Run again from charge, with new keys").click()
         page.get_by_role("dialog").get_by_text(warning).wait_for()
+
+
+def test_a_stopped_workflow_shows_its_advice_and_continues_after_a_retry(
+    browser: Browser, site: SimpleNamespace
+) -> None:
+    charges = []
+    with taskq.App(f"taskq://boss@{site.node.addresses()['broker']}", queue="stops") as app:
+        refund = app.task(name="refund")(lambda: None)
+        receipts: dict[str, str] = {}
+
+        @app.workflow(name="receipt", max_retries=0)
+        def receipt() -> str:
+            with taskq.shield():
+                taskq.step("charge", charges.append, 1)
+                text = receipts["text"]
+                taskq.undo(refund.spec())
+            return text
+
+        with working(app):
+            handle = receipt.submit()
+            with looking(browser, f"{site.office.url}#/tasks/{at_rest(handle, 'its end')}") as page:
+                log_in(page, "boss")
+                page.locator(".notice.warn", has_text="Fix the code, and redrive").wait_for()
+                retry = page.get_by_role("button", name="Retry")
+                assert retry.get_attribute("class") == "main"
+                receipts["text"] = "paid"
+                retry.click()
+                confirm(page, "Retry")
+                page.get_by_text("from submission to completion").wait_for()
+    assert charges == [1]
+
+
+def test_rest_redrives_no_child_whose_failure_was_handled(site: SimpleNamespace) -> None:
+    with taskq.App(f"taskq://boss@{site.node.addresses()['broker']}", queue="posts") as app:
+        publish = app.task(name="publish", max_retries=0)(lambda: 1 / 0)
+
+        @app.workflow(name="post")
+        def post() -> None:
+            with suppress(taskq.TaskFailed):
+                publish.submit().result()
+
+        with working(app):
+            post.submit().result(timeout=30)
+        (child,) = app.client.search(name="publish")
+
+        assert ask(site, "boss", "POST", f"tasks/{child.id}/redrive").status_code == 409
+        by_id = ask(site, "boss", "POST", "dead/redrive", json={"task_ids": [str(child.id)]})
+        assert "has handled the failure" in by_id.text
+        selection = {"queue": "posts", "state": "dead"}
+        by_filter = ask(site, "boss", "POST", "actions/redrive", json=selection)
+        assert [skipped["reason"] for skipped in by_filter.json()["skipped"]] == ["handled"]
+        assert app.client.status(child.id).state is taskq.TaskState.DEAD
 
 
 def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> None:
