@@ -281,6 +281,14 @@ def resumed_workflow_stores_why_it_was_stopped(log):
     log.store(run, StepResult(steps.stop_name(run.token), "note", error="restore the code"))
 
 
+@reaches("STOP_NOTES", level=6)
+def child_dies_with_the_note_of_a_stop(log):
+    log.store(log.start(), children=[log.new_child("pack")])
+    child = log.claim("children")
+    log.store(child, StepResult(steps.stop_name(child.token), "note", error="restore the code"))
+    log.kill(child)
+
+
 @reaches("HANDLED_CHILDREN", level=6)
 def workflow_reports_that_it_has_handled_the_failure_of_a_child(log):
     run = log.start()
