@@ -80,7 +80,9 @@ def breaks(earlier, later):
                 (is_plain or text in refusal) and was_wrong(seen["sent"], was["came"])
                 for text, was_wrong in CORRECTED.items()
             )
-            is_corrected |= way == "result" and ": the result" in now.get("error", "")
+            error = now.get("error", "")
+            is_stored = way == "result" and "cannot be written" not in error
+            is_corrected |= is_stored and ": the result" in error
             is_corrected |= is_plain and "Union" in seen["case"]  # another member had read it
             if was["equal"] or not is_corrected:
                 yield f"{seed} {way} {seen['case']}\n    was {was}\n    now {now}"
@@ -96,5 +98,5 @@ def test_what_a_release_carried_is_carried_in_the_same_way(released):
 
 def test_it_finds_the_values_that_0_3_0_refused(released):
     found = "\n".join(breaks(released[:2], released[2]))
-    for text in ("Sequence arrives as a list", "The result cannot be"):
-        assert text in found
+    assert "Sequence arrives as a list" in found
+    assert "The result cannot be" in found
