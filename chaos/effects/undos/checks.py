@@ -114,10 +114,16 @@ def _sequence(owner: str, plan: Plan, trace: list[Line]) -> Iterator[str]:
     undone: set[str] = set()
     # After an undo has failed, those with `always` may run before newer ones.
     may_overtake: set[str] = set()
+    # An undo at which the workflow has stopped is stored by the corrected code, and runs first.
+    is_first_late = False
     for line in trace:
         is_own = line.owner == owner
         if line.kind == "redrive":
             undone.clear()
+        elif is_own and line.kind == "dead" and "has other arguments" in line.detail:
+            is_first_late = True
+        elif is_own and line.kind == "undo" and is_first_late:
+            is_first_late = False
         elif is_own and line.kind == "refused" and line.detail == "undo":
             may_overtake = plan.always
         elif is_own and line.kind == "undo":

@@ -276,6 +276,8 @@ class _Player:
             self._cancel(task_id, "dead")
         else:
             self._broken.clear()
+            if "has other arguments" in status.reason:  # The advice is to restore the stored undos.
+                self._undeclared.clear()
             self._trace.append(Line("resume", owner))
             self._client.redrive([task_id])
         return True

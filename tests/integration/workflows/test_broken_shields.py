@@ -265,3 +265,31 @@ def test_blocks_that_wait_do_not_count_as_further_steps(scene, app):
     scene.run()
     read = app.client.steps.read
     assert read(scene.handle.id).count == read(unshielded.id).count
+
+
+def test_a_stop_at_the_undo_of_a_block_leaves_the_block_in_doubt(scene):
+    removed = set()
+
+    async def book(item):
+        if item not in removed:
+            taskq.undo(scene.task.spec(f"release {item}"))
+        await scene.step_async(item)
+        await go.wait_async()
+
+    async def pay():
+        with taskq.shield():
+            await scene.step_async("charge")
+            await taskq.sleep_async("settle", 60)
+            taskq.undo(scene.task.spec("refund"))
+
+    async def order():
+        await asyncio.gather(pay(), book("room"), book("car"))
+
+    scene.start(order)
+    removed.update(["room", "car"])
+    assert settle(scene).startswith("DEAD")
+    assert "other arguments" in error_of(scene.handle)
+    assert cancel(scene).startswith("DEAD")
+    removed.clear()
+    assert scene.redrive().startswith("CANCELLED")
+    assert scene.effects.count("refund") == 1

@@ -188,6 +188,10 @@ class ChangedUndos:
         if is_ending or is_waiting_at_end:
             self._stop_at(self._held)
 
+    def uncovered_steps(self) -> set[str]:
+        """Returns the first steps of the `shield()` blocks whose undos are held, and not stored."""
+        return {held.covered_step for held in self._held} - {""}
+
     def _decide(self, *, is_ending: bool) -> None:
         """Pairs or stores the held declarations. Those that remain are unclear so far."""
         places = self._places

@@ -5,7 +5,8 @@ is identified by its first stored step. That has two uses:
 
 - A redrive after the rollback must not keep that result, so the undo's entry names the step.
 - If a bug ends a run between the step and the end of its block, an undo may be missing. The block
-  is then *broken*, and the undo log is in doubt until a run has passed the block.
+  is then *broken*, and the undo log is in doubt until a run has passed the block. So it is if
+  a run ends before it can tell whether the block's undo is new (`changed_undos.py`).
 
 A bug can also end a replay before it reaches the block. So a workflow with an undo log stores a
 note when it is suspended or retried inside a block, and another when it leaves that block. Both
@@ -188,6 +189,8 @@ class ShieldBlocks:
         """Finds and records the broken blocks of a run that has failed or was cancelled."""
         undos = self._run.undos
         broken = set(filter(self._is_ahead, self._left_by_earlier_runs()))
+        if undos.matcher.changes is not None:
+            broken |= undos.matcher.changes.uncovered_steps()
         errors = [] if error is None else causes(error) if is_bug else list(leaves(error))
         for block in self._unfinished:
             # A block without a bug of its own is still open, and the end of the run cuts it off.
