@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 import taskq
-from tests.integration.workflows.conftest import state_of
+from tests.integration.workflows.conftest import error_of, state_of
 
 go = taskq.Signal("go", int)
 KINDS = ("step", "step", "slow", "fails", "sleep", "signal", "child", "first", "gather")
@@ -86,7 +86,7 @@ def test_every_run_takes_the_same_way(app, broker, seeds):
         plays.clear()
         effects.clear()
         chance, handle = random.Random(-seed), played.submit(seed)
-        while state_of(handle) != "COMPLETED":
+        while not handle.status().finished:
             assert len(plays) < 300, seed
             if chance.random() < 0.4:
                 go.send(handle, len(plays))
@@ -94,7 +94,9 @@ def test_every_run_takes_the_same_way(app, broker, seeds):
                 handle.cancel()
             broker.advance(chance.randint(0, 2))
             broker.run(app, replay=chance.random() < 0.5)
-            assert state_of(handle) in ("SCHEDULED", "COMPLETED"), seed
+            assert state_of(handle) in ("SCHEDULED", "COMPLETED", "DEAD"), seed
+        if state_of(handle) == "DEAD":  # `Play.row` catches every error of taskq, and continues.
+            assert "has caught its cancellation" in error_of(handle), seed
         whole = plays[-1].seen
         assert all(one.seen == whole[: len(one.seen)] for one in plays), seed
         assert set(effects.values()) <= {1}, seed
