@@ -16,7 +16,7 @@ creation, and `Step.number` is the number of its result, or 0 if it has none yet
 import re
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -61,7 +61,7 @@ from taskq.workflows.runs.waiting.waits import Waitable
 # A second replay may make more new steps than there are stand-ins. Up to this many extra steps
 # reuse the last stand-in. The limit is needed because a loop could make new steps endlessly.
 _SPARE_STAND_INS = 20
-# How many removed calls a warning names.
+# How many calls a warning names.
 _TITLE_COUNT_MAX = 10
 _NUMBER = re.compile(r" #\d+$")
 # The kinds of step that have side effects.
@@ -339,7 +339,12 @@ def check(
     if about_answers is not None and about_answers.problem is Problem.CONTRADICTS:
         return about_answers
     about_undos = _check_undos(run, is_suspended=is_suspended)
-    return about_undos or _ignored_cancel(run) or finding or about_answers or _changed_undo(run)
+    if about_undos is not None and about_undos.problem is not Problem.UNCHECKED:
+        return about_undos
+    # A harmless warning must not hide another one.
+    warnings = about_undos, _ignored_cancel(run), finding, about_answers, _changed_undo(run)
+    text = " ".join(warning.text for warning in warnings if warning)
+    return Finding(Problem.UNCHECKED, text) if text else None
 
 
 def _ignored_cancel(run: Run) -> Finding | None:
@@ -489,9 +494,29 @@ def _check_steps(
     for new in starting:
         if new.name in overtaken:
             return _inserted(new, f"the {_title(overtaken[new.name])}")
-    # `doubt` is a warning that stored results may belong to other calls.
-    warnings = run.steps.doubt, _warning_of_removed_calls(run, ahead, is_suspended=is_suspended)
-    return Finding(Problem.UNCHECKED, " ".join(filter(None, warnings))) if any(warnings) else None
+    removed = _warning_of_removed_calls(run, ahead, is_suspended=is_suspended)
+    text = " ".join(filter(None, [*_warnings_of_changed_calls(run), removed]))
+    return Finding(Problem.UNCHECKED, text) if text else None
+
+
+def _warnings_of_changed_calls(run: Run) -> Iterator[str]:
+    """Warns of the calls with other arguments, whose stored results may belong to other calls."""
+    if steps := list(map(repr, run.names.changed_first_calls)):
+        subject = f"step {steps[0]} has" if len(steps) == 1 else f"steps {_listed(steps)} have"
+        yield (
+            f"The {subject} other arguments than before. Such a call keeps its stored result. If "
+            "a deploy has removed an earlier call, this call is skipped: give it another name. If "
+            "its name is used again, as in a loop, the workflow dies, unless the call has the "
+            "option check_arguments=False."
+        )
+    yield from list(dict.fromkeys(run.steps.doubts))[-_TITLE_COUNT_MAX:]
+
+
+def _listed(titles: Sequence[str]) -> str:
+    """Joins the titles of calls. Of too many, it keeps the last, whose code is likely to recur."""
+    omitted_count = len(titles) - _TITLE_COUNT_MAX
+    text = ", ".join(titles[-_TITLE_COUNT_MAX:])
+    return f"{text} and {omitted_count:,} more" if omitted_count > 0 else text
 
 
 def _warning_of_removed_calls(run: Run, ahead: list[Step], *, is_suspended: bool) -> str:
@@ -515,9 +540,7 @@ def _warning_of_removed_calls(run: Run, ahead: list[Step], *, is_suspended: bool
     steps = list(removed.values())
     if not steps:
         return ""
-    titles = ", ".join(map(_title, steps[:_TITLE_COUNT_MAX]))
-    if len(steps) > _TITLE_COUNT_MAX:
-        titles += f" and {len(steps) - _TITLE_COUNT_MAX:,} more"
+    titles = _listed(list(map(_title, steps)))
     return (
         f"The code no longer makes the stored {titles} before the place where the check ends. "
         "That is safe unless a later call has such a name. That call stops the workflow, or is "

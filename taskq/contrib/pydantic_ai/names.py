@@ -275,7 +275,7 @@ def warn_of_change(run: Run, label: str) -> None:
     """Warns that an agent run is replaying steps that were stored for a different prompt."""
     _log.warning(_CHANGED, run.context.name, run.context.id, label)
     # The command `taskq check` shows this text as a warning.
-    run.steps.doubt = (
+    run.steps.doubts.append(
         f"The run {label!r} of an agent has another prompt. If a run was added or removed, it "
         "would get another run's answers. Name the runs: agent.run(..., run_id=...)."
     )

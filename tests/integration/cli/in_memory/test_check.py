@@ -268,6 +268,13 @@ def test_every_removed_call_is_named_beside_a_changed_one(shop: Shop) -> None:
     assert "the stored step 'audit', step 'mail' before" in finding["text"]
 
 
+def test_every_changed_step_is_named(shop: Shop) -> None:
+    shop.begin(saga(shop, "greet:1 post:1 wait"))
+    shop.deploy(saga(shop, "greet:2 post:2 wait post:3"))
+    (finding,) = shop.check()["findings"]
+    assert "The steps 'greet', 'post' have other arguments" in finding["text"]
+
+
 def test_equal_findings_are_grouped(shop: Shop) -> None:
     def version(word: str) -> Any:
         def flow(number: int) -> None:
