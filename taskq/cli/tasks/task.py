@@ -61,7 +61,7 @@ from taskq.text.step_text import failed_step
 from taskq.text.visible import visible_line
 from taskq.text.waiting_text import waiting_text
 from taskq.typed.codec import bare
-from taskq.workflows.shown.redrives import has_timed_out
+from taskq.workflows.shown.redrives import Advice, has_timed_out
 from taskq.workflows.shown.values import shown_value
 
 if TYPE_CHECKING:
@@ -196,17 +196,17 @@ def report_task(
             (visible_line(name), shown_value(value, length)) for name, value in published.items()
         ]
         log_parts = _log_parts(log, whole=every) if log else ()
-        _show_status(status, _stop_of(client, status), args, rows, step_tables, log_parts)
+        _show_status(status, _advice_of(client, status), args, rows, step_tables, log_parts)
         # Long arguments have been cut to exactly `ARGS_LENGTH_MAX` characters.
         args_are_truncated = not every and len(args or "") == ARGS_LENGTH_MAX
         if args_are_truncated:
             note(f"For the whole arguments: taskq status --all {status.id}")
 
 
-def _stop_of(client: Client, status: TaskStatus) -> str:
-    """Returns why taskq has stopped a workflow and how to continue it, or an empty string."""
+def _advice_of(client: Client, status: TaskStatus) -> Advice:
+    """Returns the advice on redriving a task, which is empty unless it is a workflow."""
     advice = redrive_advice.read_all(client, [status]) if status.has_steps else {}
-    return advice[status.id].stop if advice else ""
+    return advice.get(status.id, Advice("", []))
 
 
 def _is_retrying_step(status: TaskStatus) -> bool:
@@ -226,7 +226,7 @@ def _values_document(values: dict[str, bytes | None]) -> dict[str, Any]:
 
 def _show_status(
     status: TaskStatus,
-    stop: str,
+    advice: Advice,
     args: str | None,
     values: Sequence[tuple[str, str]],
     steps: Sequence[RenderableType],
@@ -254,7 +254,7 @@ def _show_status(
         ("why", status.waits.text if status.waits else ""),
         ("progress", progress_text(status.progress) if status.progress else ""),
         ("reason", status.reason),
-        *_workflow_fields(status, stop),
+        *_workflow_fields(status, advice),
         ("unread signals", count_text(status.unread_signals) if status.unread_signals else ""),
         ("queue", status.queue),
         ("name", status.name),
@@ -308,7 +308,7 @@ def _option_text(value: object) -> str:
     return "yes" if value is True else str(value)
 
 
-def _workflow_fields(status: TaskStatus, stop: str) -> Iterator[tuple[str, str]]:
+def _workflow_fields(status: TaskStatus, advice: Advice) -> Iterator[tuple[str, str]]:
     """Yields table rows about a workflow's undos, its cancellation, and how to run it again."""
     is_dead = status.state is TaskState.DEAD
     # A dead workflow can still run its undos. After any other ending, they will never run.
@@ -320,12 +320,13 @@ def _workflow_fields(status: TaskStatus, stop: str) -> Iterator[tuple[str, str]]
         # workflow, the note names the children that have not stopped.
         note_label = "cancellation" if is_dead else "children"
         yield note_label, status.cancel_note
-    if stop:
-        yield "stopped", stop
+    if advice.stop:
+        yield "stopped", advice.stop
     elif is_dead and status.redrive_from:
         yield "to run again", redrive_command(status.id, status.redrive_from)
     elif (is_dead and status.undos) or has_timed_out(status):
         yield "to continue", f"taskq dead redrive {status.id}"
+    yield "caution", advice.remark
 
 
 def _attempts_table(status: TaskStatus) -> RenderableType:

@@ -13,10 +13,13 @@ of the work covers a worker that is lost inside the handler.
 
 A redrive from a handler's first step drops its notes. If that would also drop other work, the
 stopped run stores a *skip note* to redrive from. Dropping that note closes the handler.
+
+A redrive from a step withdraws a cancellation, unless that was raised before the step. So a
+cancelled run names a skip note, too. If even that would precede the cancel point, the run closes
+the handler as it stops, and a plain redrive continues it.
 """
 
 import asyncio
-import re
 import shlex
 import sys
 from functools import cached_property
@@ -26,8 +29,14 @@ from taskq.functions.interruption import RunStopped
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import Restart, StepResult, dead_end_name
 from taskq.workflows.runs.errors import CancelRequested, Suspended, causes, explicit_causes, leaves
+from taskq.workflows.runs.records.handler_notes import (
+    CLOSED,
+    OPENED,
+    REPORTED,
+    Handler,
+    open_handlers,
+)
 from taskq.workflows.runs.records.history import NOTE
-from taskq.workflows.runs.records.turn_notes import turn_note_name
 from taskq.workflows.runs.records.undo_log import Happened
 from taskq.workflows.runs.steps.names import is_from_handler
 
@@ -35,25 +44,17 @@ if TYPE_CHECKING:
     from taskq.workflows.inferred.shields import Caller
     from taskq.workflows.runs.run import Run
 
-_OPENED = "opened"
-_CLOSED = "closed"
-# A run has stopped because of the handler. The rest of the name is that of the run's skip note.
-_REPORTED = "reported as "
-_NOTE_NAME = re.compile(r"(.+)/\(turn handler (\d+) (.+)\)")
 # An error names at most this many skipped steps.
 _LISTED_COUNT_MAX = 3
-
-
-class _Handler(NamedTuple):
-    """Identifies an open handler in the history."""
-
-    # The name of the first step, child or wait in the handler.
-    first: str
-    # Tells apart the runs that have opened a handler with the same first step.
-    serial: int
-
-    def note(self, event: str) -> str:
-        return turn_note_name(self.first, f"handler {self.serial} {event}")
+# The two endings of the advice for a skipped handler.
+_IF_REVERSED = (
+    "Otherwise name the first reversed step, which repeats it and all later steps. A clean-up "
+    "that is declared with taskq.undo(..., always=True) avoids this stop."
+)
+_IF_CANCELLED = (
+    "That keeps the workflow's cancellation or total timeout. Otherwise it could reverse that work "
+    "twice, so finish it by hand."
+)
 
 
 class _Handling(NamedTuple):
@@ -80,17 +81,10 @@ class Handlers:
         self._visits: dict[int, _Visit] = {}
 
     @cached_property
-    def _open(self) -> dict[str, _Handler]:
+    def _open(self) -> dict[str, Handler]:
         """The open handlers by their first steps, oldest first. The steps must have been read."""
         history = self._run.history
-        handlers = {}
-        for match in filter(None, map(_NOTE_NAME.fullmatch, history.turn_notes)):
-            first, serial, event = match.groups()
-            if event == _OPENED:
-                handlers[first] = _Handler(first, int(serial))
-            elif event == _CLOSED or event.removeprefix(_REPORTED) not in history.steps:
-                handlers.pop(first, None)
-        return handlers
+        return open_handlers(history.turn_notes, history.steps)
 
     # --- following the code -----------------------------------------------------------------------
 
@@ -126,9 +120,9 @@ class Handlers:
         visit = self._visits.get(id(handling.error))
         if visit and visit.first not in self._open and not self._run.is_direct:
             # `history.last` grows with each note, so no earlier run has used this serial.
-            handler = _Handler(visit.first, self._run.history.last)
+            handler = Handler(visit.first, self._run.history.last)
             self._open[visit.first] = handler
-            self._run.exchange.store(StepResult(handler.note(_OPENED), NOTE))
+            self._run.exchange.store(StepResult(handler.note(OPENED), NOTE))
 
     def before_child(self, name: str) -> None:
         """Does the work of `check` and `before_step` for a new child. Raises Suspended."""
@@ -178,10 +172,10 @@ class Handlers:
         is_received = not owner.has_unread_error()
         return is_received and owner.surviving_ancestor is self._run.cancel.caller()
 
-    def _close(self, handler: _Handler) -> None:
+    def _close(self, handler: Handler) -> None:
         del self._open[handler.first]
         # The note needs no request of its own. Without it, a later run is merely more careful.
-        self._run.exchange.pending.add_result(StepResult(handler.note(_CLOSED), NOTE))
+        self._run.exchange.pending.add_result(StepResult(handler.note(CLOSED), NOTE))
 
     # --- skipped by a later run -------------------------------------------------------------------
 
@@ -202,48 +196,59 @@ class Handlers:
         if skipped:
             raise self._stop(skipped)
 
-    def _is_passed_without_error(self, handler: _Handler) -> bool:
+    def _is_passed_without_error(self, handler: Handler) -> bool:
         """Returns whether the code has reached all steps of a handler, as `finally` allows."""
         return handler.first in self._run.steps.used and not self._unreached_work(handler)
 
-    def _unreached_work(self, handler: _Handler) -> list[str]:
+    def _unreached_work(self, handler: Handler) -> list[str]:
         """Returns the skipped steps and children of a handler, and of the handlers after it."""
         start = self._start_of(handler)
         unreached = self._run.steps.unreached()
         return [step.name for step in unreached if step.made > start and is_from_handler(step)]
 
-    def _start_of(self, handler: _Handler) -> int:
+    def _start_of(self, handler: Handler) -> int:
         """Returns the number of the first event that a redrive from the handler would drop."""
         history = self._run.history
         # An earlier run has stored the note, or else the code would have visited the handler.
-        opened = history.turn_notes[handler.note(_OPENED)]
+        opened = history.turn_notes[handler.note(OPENED)]
         first = history.steps.get(handler.first)
         return opened if first is None else min(opened, first.made)
 
-    def _stop(self, skipped: list[_Handler]) -> Suspended:
-        """Fails the run, and tells the operator from which step to redrive."""
+    def _stop(self, skipped: list[Handler]) -> Suspended:
+        """Fails the run, and tells the operator how to continue it."""
         run = self._run
-        step = skipped[0].first
-        if not self._can_be_dropped(skipped[0]):
-            step = f"(skipped handler {run.history.last})"
-            for handler in skipped:
-                run.exchange.store(StepResult(handler.note(_REPORTED + step), NOTE))
-            run.exchange.note_once(step)
-        run.exchange.store(StepResult(dead_end_name(run.context.token), NOTE, step.encode()))
         # The first step may be harmless, while a later one has reversed work.
         firsts = [handler.first for handler in skipped]
         names = list(dict.fromkeys([*firsts, *self._unreached_work(skipped[0])]))
         listed = ", ".join(map(repr, names[:_LISTED_COUNT_MAX]))
         if len(names) > _LISTED_COUNT_MAX:
             listed += f" and {len(names) - _LISTED_COUNT_MAX:,} more"
+        command = f"taskq dead redrive {run.context.id}"
+        if run.cancel.number and not run.cancel.is_raised:
+            for handler in skipped:
+                self._close(handler)
+        else:
+            command += f" --from {shlex.quote(self._prepare_redrive(skipped))}"
+        rest = _IF_CANCELLED if run.cancel.number else _IF_REVERSED
         text = (
             f"This run skips {listed}, with which an earlier run handled an error. If that "
-            f"reversed no work, run `taskq dead redrive {run.context.id} --from "
-            f"{shlex.quote(step)}`. Otherwise name the first reversed step."
+            f"reversed no work, run `{command}`. {rest}"
         )
         return run.fail(NoRetry(text))
 
-    def _can_be_dropped(self, handler: _Handler) -> bool:
+    def _prepare_redrive(self, skipped: list[Handler]) -> str:
+        """Stores and returns the step from which a redrive closes these handlers."""
+        run = self._run
+        step = skipped[0].first
+        if run.cancel.number or not self._can_be_dropped(skipped[0]):
+            step = f"(skipped handler {run.history.last})"
+            for handler in skipped:
+                run.exchange.store(StepResult(handler.note(REPORTED + step), NOTE))
+            run.exchange.note_once(step)
+        run.exchange.store(StepResult(dead_end_name(run.context.token), NOTE, step.encode()))
+        return step
+
+    def _can_be_dropped(self, handler: Handler) -> bool:
         """Returns whether a redrive from a handler's first step would repeat no other work."""
         run = self._run
         if handler.first not in run.history.steps:

@@ -64,8 +64,8 @@ def start_mailing(scene, **options):
 def test_a_handled_error_lists_keep_keys_last_and_with_its_condition(scene, redrive, command):
     start_marked_order(scene)
     choices = choices_in(redrive(command))
-    assert list(choices) == ["--from charge", "--from charge --keep-keys"]
-    assert choices["--from charge"] == "repeats finished work: mark. It keeps: check."
+    assert list(choices) == ["--from charge", "--from check", "--from charge --keep-keys"]
+    assert choices["--from charge"].startswith("repeats finished work: mark. It keeps: check.")
     assert choices["--from charge --keep-keys"].endswith(
         "only if nothing has reversed these steps. After the failure, these steps ran: mark."
     )

@@ -127,7 +127,7 @@ class BrokenShield(Stop):
 
 
 class SkippedHandler(Stop):
-    last_words = "the first reversed step."
+    last_words = "avoids this stop."
     outcome = "COMPLETED: charge mark ship"
 
     def job(self):

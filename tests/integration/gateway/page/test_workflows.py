@@ -189,7 +189,8 @@ def test_a_listed_redrive_keeps_the_keys(browser: Browser, site: SimpleNamespace
         log_in(page, "boss")
         page.get_by_text("only if nothing has reversed these steps").wait_for()
         page.get_by_role("button", name="Run again from here: charge").click()
-        page.get_by_text("It repeats finished work: charge, mark as failed.").wait_for()
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_text("It repeats finished work: charge, mark as failed.").wait_for()
         page.keyboard.press("Escape")
         page.get_by_role("button", name="From label, with the old keys").click()
         site.broken.discard(40)
@@ -247,6 +248,9 @@ def test_a_stopped_workflow_shows_its_advice_and_continues_after_a_retry(
             with looking(browser, f"{site.office.url}#/tasks/{at_rest(handle, 'its end')}") as page:
                 log_in(page, "boss")
                 page.locator(".notice.warn", has_text="Fix the code, and redrive").wait_for()
+                assert (
+                    page.locator("b", has_text="KeyError").first.inner_text() == "KeyError: 'text'"
+                )
                 retry = page.get_by_role("button", name="Retry")
                 assert retry.get_attribute("class") == "main"
                 receipts["text"] = "paid"

@@ -55,7 +55,7 @@ function openSignalDialog(page) {
 function draw(page) {
   const { task, workflow, redrives, function: published, now } = page.data;
   return [
-    summary(task),
+    summary(task, redrives?.stop),
     redrives?.stop && warning("stop", own(redrives.stop)),
     undoNotice(task, redrives?.stop),
     redrives && redriveChoices(page, task, redrives),
@@ -73,22 +73,30 @@ function draw(page) {
 }
 
 // Draws the task's state, and why it waits or how it ended.
-function summary(task) {
+function summary(task, stop) {
   const whyLevel = task.why_level === "good" ? "" : task.why_level;
   const level = LEVELS_BY_STATE[task.state] ?? whyLevel;
   return h(
     "p",
     { key: "why", class: `notice ${level}` },
     statePill(task),
-    explanation(task),
+    explanation(task, stop),
     task.cancel_requested && !task.cancel_note && " Cancellation was requested.",
     !task.why && failureDetails(task.reason_details),
   );
 }
 
-function explanation(task) {
+// Returns the part of a reason before the text `stop`, which has a notice of its own. The reason may
+// be truncated, so it need not have the whole text.
+function withoutStop(reason, stop) {
+  const start = stop ? reason.indexOf(stop.slice(0, 40)) : -1;
+  return start < 0 ? reason : reason.slice(0, start).replace(/[ :(]+$/, "");
+}
+
+function explanation(task, stop) {
   if (task.why) return task.why;
-  if (task.reason) return task.state === "dead" ? h("b", {}, own(task.reason)) : own(task.reason);
+  const reason = task.reason && own(withoutStop(task.reason, stop));
+  if (reason) return task.state === "dead" ? h("b", {}, reason) : reason;
   if (task.state !== "completed") return null;
   return `It took ${formatDuration(task.ended - task.submitted)} from submission to completion.`;
 }
