@@ -13,7 +13,8 @@ A "shape" is the converter for one annotation. The main modules are:
 - `scalars`, `containers`, `records`: shapes for single values, collections and dataclasses.
 - `models`: shapes for pydantic and msgspec classes.
 - `untyped`, `unannotated`: shapes for `Any`, and for values without a usable annotation.
-- `notes`, `zones`: carry a value's kind and time zone beside its text.
+- `notes`, `zones`, `unset`: carry a value's kind, time zone and unset fields beside its text.
+- `multidicts`: refuses mappings with several values for a key.
 - `lazy_text`: treats Django's lazy text as a string.
 - `difference`: checks that a value would arrive unchanged.
 - `misfits`: handles results that do not match their annotation.

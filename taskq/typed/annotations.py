@@ -19,7 +19,7 @@ from taskq.typed.models import model_shape
 from taskq.typed.records import Dataclass, KeyedDict, NamedRow, RecordShape
 from taskq.typed.scalars import Base64, Derived, Enumeration, LiteralShape, Plain, Scalar, textual
 from taskq.typed.shape import Shape
-from taskq.typed.unannotated import Unannotated, Unresolved
+from taskq.typed.unannotated import Unannotated, Unpacked, Unresolved
 from taskq.typed.untyped import FROZEN_DICTS, UNTYPED, Untyped
 
 # Maps an annotated collection class to the concrete class that the function receives.
@@ -106,6 +106,8 @@ class Shapes:
         if arguments and getattr(kind, "__name__", "") == "Mapped":
             # A SQLAlchemy column can be None until its row is flushed.
             return Nullable(self.of(arguments[0], variables))
+        if arguments and getattr(kind, "__name__", "") == "Unpack":
+            return Unpacked(self.of(arguments[0], variables), self._key_types)
         if kind is typing.Literal:
             return LiteralShape(arguments, UNTYPED.write)
         if kind in (typing.Union, UnionType):

@@ -16,7 +16,8 @@ The notes on a value (see `notes.py`) are stored where an ordinary parser skips 
 
 import json
 import math
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Set, ValuesView
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -32,8 +33,10 @@ from taskq.typed.misfits import (
     SILENT_FLAGS,
     is_marked,
 )
+from taskq.typed.multidicts import refuse_repeated_keys
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, is_secret, old_conversions
+from taskq.typed.unset import UNSET
 from taskq.typed.untyped import UNTYPED
 
 CONTENT_TYPE_HEADER = "content-type"
@@ -105,7 +108,7 @@ class Codec:
     def encode_result(self, data: Any) -> bytes:
         """Encodes a result or another single value, with its mark or its notes.
 
-        msgpack drops the notes. `result_flaw` tells whether more than a time zone would be lost.
+        msgpack drops the notes. `result_flaw` tells whether a value would lose its type.
         """
         if self is not JSON:
             return self.encode(data)
@@ -147,7 +150,7 @@ class Codec:
         flaw = self.flaw(data, where)
         if flaw or self is JSON or not _needs_notes(data):
             return flaw
-        if any(note.kind for note in notes.positions_of_notes(data)):
+        if any(note.kind and note != UNSET for note in notes.positions_of_notes(data)):
             return f"{where} has a date, decimal or key that needs an annotation with msgpack"
         return ""
 
@@ -322,12 +325,18 @@ def _find_flaw(codec: Codec, value: object, depth: int) -> _Flaw | None:
     if isinstance(value, list | tuple | dict):
         if depth == DEPTH_MAX:
             return _Flaw(f"is nested more than {DEPTH_MAX} deep (or contains itself)")
+        try:
+            refuse_repeated_keys(value)
+        except Mismatch as mismatch:
+            return _Flaw(mismatch.problem)
         return _flaw_of_container(codec, value, depth + 1)
     if isinstance(value, bytes):
         return None if codec is MSGPACK else _Flaw('is bytes, which need codec="msgpack"')
     name = type(value).__name__
     article = "an" if name[:1].lower() in "aeio" else "a"  # "u" is omitted: "a UUID", "a User"
-    problem = f"is {article} {name}, which {codec.name} cannot carry"
+    is_collection = isinstance(value, Set | deque | range | ValuesView)
+    remedy = "convert it to a list" if is_collection else "send its id or other plain data"
+    problem = f"is {article} {name}, which {codec.name} cannot carry; {remedy}"
     return None if isinstance(value, Placeholder) else _Flaw(problem)
 
 

@@ -30,6 +30,7 @@ from taskq.typed.difference import (
     is_flattened,
 )
 from taskq.typed.lazy_text import evaluated
+from taskq.typed.multidicts import refuse_repeated_keys
 from taskq.typed.reading import current
 from taskq.typed.schemas import Definitions, JsonSchema, any_of
 from taskq.typed.shape import (
@@ -77,6 +78,9 @@ class CollectionShape(ClassShape):
     def member(self) -> Shape:
         return self._member
 
+    def part(self, key: str | int) -> Shape:
+        return self._member
+
     def _convert_each(self, convert: Callable[[Any], Any], members: object) -> list[Any]:
         if not isinstance(members, COLLECTIONS):
             raise self.wrong_type(members)
@@ -113,6 +117,9 @@ class TupleShape(Shape):
     def read(self, data: Any) -> Any:
         shapes = self._shapes_by_index(data)
         return tuple(convert_part(f"[{index}]", shape.read, data[index]) for index, shape in shapes)
+
+    def part(self, key: str | int) -> Shape | None:
+        return dict[str | int, Shape](enumerate(self._members)).get(key)
 
     def _shapes_by_index(self, row: object) -> Iterable[tuple[int, Shape]]:
         """Checks the type and length of `row`, and returns the index and shape of each member."""
@@ -151,6 +158,7 @@ class DictShape(Shape):
         return isinstance(value, Mapping)
 
     def write(self, value: Any) -> Any:
+        refuse_repeated_keys(value)
         data = self._convert_each(self._write_key, self._member.write, value)
         if len(data) != len(value):
             raise Changed("has two keys that would arrive as one", "use keys of one type")

@@ -14,9 +14,10 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping, Set
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, auto
+from functools import lru_cache
 from numbers import Number
 from pathlib import PurePath
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple, TypeVar, get_args, get_origin
 
 from taskq.primitives.exact import exact
 from taskq.typed.declarations import declared_annotations
@@ -26,6 +27,7 @@ from taskq.warning import warn_once
 
 # The types of decoded JSON data.
 PLAIN = frozenset({type(None), bool, int, float, str, Noted, list, dict})
+_ATOMS = frozenset({int, float, str, Decimal, date, datetime})
 _COLLECTIONS = (list, tuple, deque, Set)
 # These annotations say nothing about the classes of a value or of its members.
 _INCOMPLETE = (dict, list, tuple, set, frozenset, Mapping, object, Hashable)
@@ -40,7 +42,7 @@ class Change(Enum):
     """The ways in which serialization can change a part of a value."""
 
     FORM = auto()  # Only the type changes: a date becomes a string, or a tuple becomes a list.
-    FLATTENED = auto()  # As FORM, for a number, date or enum in a field that should have kept it.
+    FLATTENED = auto()  # As FORM, for a value in a field that should have kept its class.
     LEFT_OUT = auto()  # The class does not serialize this field.
     REMADE = auto()  # The same, for a field whose value every instance makes for itself.
     ORDER = auto()  # A list is reordered, for example by a validator that calls `list(set(...))`.
@@ -74,6 +76,11 @@ class Difference(NamedTuple):
         elif self.change is not Change.VALUE:
             problem = f"is {kind_of(self.sent)}, but would arrive as {kind_of(self.arrived)}"
             remedy = "annotate its own class; in a union, classes can differ by a Literal field"
+        if self.change is Change.FLATTENED:
+            remedy = (
+                "name that class in the field's annotation, or as the parameter of a generic "
+                "class. To get plain data, write Any there, as in dict[str, Any]"
+            )
         return Changed(problem, remedy, self.place)
 
 
@@ -125,7 +132,7 @@ def judge(all_differences: list[Difference], *, is_stable: bool = True) -> None:
 
 def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference]:
     """Yields the differences between two values, recursively. `place` is the path so far."""
-    if sent is arrived:
+    if sent is arrived or (type(sent) in _ATOMS and is_equal(sent, arrived)):
         return
     names = field_names(sent)
     are_dicts = isinstance(sent, Mapping) and isinstance(arrived, Mapping)
@@ -133,7 +140,8 @@ def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference
     if isinstance(sent, Iterator):  # Serializing has exhausted it, so it cannot be compared.
         yield Difference(Change.FORM, sent, arrived, place)
     elif (
-        _is_record(sent)
+        type(sent) is not type(arrived)
+        and _is_record(sent)
         and _is_record(arrived)
         and _class_name(type(sent)) != _class_name(type(arrived))
     ):
@@ -192,16 +200,23 @@ def field_names(value: Any) -> Iterable[str] | None:
 
     Returns None unless the value is a dataclass, or an attrs, pydantic or msgspec object.
     """
-    kind = type(value)
+    kind: Any = type(value)
     if kind in PLAIN:
         return None
+    names = _declared_names(kind)
+    extra = names is not None and getattr(value, "__pydantic_extra__", None)
+    return (*(names or ()), *extra) if extra else names
+
+
+@lru_cache(maxsize=1024)  # pydantic's classes are slow to say that they lack an attribute.
+def _declared_names(kind: Any) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(kind):
-        return [field.name for field in dataclasses.fields(kind) if field.compare]
+        return tuple(field.name for field in dataclasses.fields(kind) if field.compare)
     if hasattr(kind, "__attrs_attrs__"):
-        return [field.name for field in kind.__attrs_attrs__ if field.eq]
+        return tuple(field.name for field in kind.__attrs_attrs__ if field.eq)
     if hasattr(kind, "__pydantic_fields_set__"):
-        return [*kind.model_fields, *(getattr(value, "__pydantic_extra__", None) or ())]
-    names: Iterable[str] | None = getattr(kind, "__struct_fields__", None)
+        return tuple(kind.model_fields)
+    names: tuple[str, ...] | None = getattr(kind, "__struct_fields__", None)
     return names
 
 
@@ -219,14 +234,15 @@ def _class_name(kind: type) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def _model_fields(value: object) -> Mapping[str, Any]:
+def model_fields(value: object) -> Mapping[str, Any]:
+    """Returns pydantic's description of each field of an object, by name."""
     kind = type(value)
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
 
 
 def _excluded(value: object) -> list[str]:
     """Returns the names of the fields that a pydantic model excludes from serialization."""
-    return [name for name, field in _model_fields(value).items() if field.exclude]
+    return [name for name, field in model_fields(value).items() if field.exclude]
 
 
 def _compare_records(
@@ -236,7 +252,7 @@ def _compare_records(
     # pydantic records which fields were set explicitly. In other classes, all fields count as set.
     set_on_arrival = getattr(arrived, "__pydantic_fields_set__", names)
     set_by_sender = getattr(sent, "__pydantic_fields_set__", names)
-    fields = _model_fields(sent)
+    fields = model_fields(sent)
     private = getattr(sent, "__pydantic_private__", None) or ()
     relationships = getattr(sent, "__sqlmodel_relationships__", ())
     loaded_relationships = [name for name in relationships if vars(sent).get(name)]
@@ -260,22 +276,26 @@ def _compare_records(
                 change = Change.DEFAULT
             elif name in fields and _loses_annotated_class(difference, fields[name]):
                 change = Change.CLASS
-            elif name in set_by_sender and _flattens(difference, sent, name):
+            elif name in set_by_sender and _flattens(difference, arrived, name):
                 change = Change.FLATTENED
             yield difference._replace(change=change, field=difference.field or field)
 
 
 def _has_generated_default(model: object, name: str) -> bool:
     """Returns whether a pydantic field or private attribute gets a new default in each instance."""
-    declared = {**getattr(model, "__private_attributes__", {}), **_model_fields(model)}
+    declared = {**getattr(model, "__private_attributes__", {}), **model_fields(model)}
     return getattr(declared.get(name), "default_factory", None) not in (None, list, dict, set)
 
 
 def _flattens(difference: Difference, record: object, name: str) -> bool:
-    """Returns whether the field `name` flattens a value, without asking for plain data."""
-    if difference.change is not Change.FORM or difference.field or not is_flattened(difference):
+    """Returns whether the field `name` flattens a value, without asking for plain data.
+
+    `record` is the object that has arrived, whose class has the annotation's type arguments.
+    """
+    is_plain_now = is_flattened(difference) or _became_dict(difference)
+    if difference.change is not Change.FORM or difference.field or not is_plain_now:
         return False
-    annotation = getattr(_model_fields(record).get(name), "annotation", None)
+    annotation = getattr(model_fields(record).get(name), "annotation", None)
     for owner in type(record).__mro__:
         annotation = annotation or declared_annotations(owner).get(name)
     annotation = annotation or object  # An extra field of a pydantic model has no annotation.
@@ -284,6 +304,8 @@ def _flattens(difference: Difference, record: object, name: str) -> bool:
 
 def _is_incomplete(annotation: object) -> bool:
     """Returns whether an annotation has a part that names no class, such as a bare `dict`."""
+    if isinstance(annotation, TypeVar):  # The generic class is annotated without its parameter.
+        return Any not in (annotation.__bound__, annotation.__default__)
     arguments = get_args(annotation)
     if arguments:
         return any(map(_is_incomplete, arguments))
@@ -292,8 +314,11 @@ def _is_incomplete(annotation: object) -> bool:
 
 def _loses_annotated_class(difference: Difference, field: Any) -> bool:
     """Returns whether an object arrives as a dict, although its pydantic field names its class."""
-    became_dict = type(difference.arrived) is dict and _is_record(difference.sent)
-    return became_dict and _mentions(field.annotation, type(difference.sent))
+    return _became_dict(difference) and _mentions(field.annotation, type(difference.sent))
+
+
+def _became_dict(difference: Difference) -> bool:
+    return type(difference.arrived) is dict and _is_record(difference.sent)
 
 
 def _mentions(annotation: object, kind: type) -> bool:

@@ -32,6 +32,7 @@ from taskq.typed.shape import Changed, Mismatch, Shape, old_conversions, whole
 from taskq.typed.unannotated import Unannotated
 
 MARK = "taskq:plain"
+_AS_ANY = "annotate the result as Any to get plain data"
 _REDRIVE = ", and redrive or read it again"
 # This flag means that the annotation would lose some of the data. If the user changes the
 # annotation so that it preserves all the data, readers ignore the mark.
@@ -50,7 +51,7 @@ _CLASS_SHIFT = 2
 NEEDS_ANNOTATION = 1 << 40 | IS_LOST | IS_CLOSE
 # The annotation fits the data, but the data lacks a part of the result or has altered it.
 IS_INCOMPLETE = 2 << 40 | IS_LOST | IS_CLOSE
-# A part of the result has no form as data, and a text such as "<socket>" stands in for it.
+# A part of the result has no form as data. It is missing, or a text such as "<socket>" stands in.
 HAS_STAND_INS = 3 << 40 | IS_LOST | IS_CLOSE
 SILENT_FLAGS = (NEEDS_ANNOTATION, IS_INCOMPLETE, HAS_STAND_INS)
 # Stand-ins replace whole parts below this depth, which is well within the codecs' limit.
@@ -96,25 +97,26 @@ def _remove_mark(shape: Shape, marked_result: list[Any]) -> Any:
         if isinstance(error, Mismatch):
             problem = error.problem
             place = error.place
-    action = "correct or remove" if _is_correctable(flags) else "remove"
-    raise Changed(problem, f"{action} the annotation{_REDRIVE}", place)
+    remedy = f"correct the annotation, or {_AS_ANY}" if _is_correctable(flags) else _AS_ANY
+    raise Changed(problem, f"{remedy}{_REDRIVE}. The worker's log says more", place)
 
 
 def _check_silent_mark(shape: Shape, data: object, flags: int) -> None:
     """Raises Changed unless the annotation has been corrected, or asks for plain data."""
     if flags == HAS_STAND_INS:
         problem = "could not be stored whole, because a part of it cannot be serialized"
-        raise Changed(problem, "return plain data such as an id; the worker's log names the part")
+        remedy = "return an id in place of an object, and None in place of nan or inf"
+        raise Changed(problem, f"{remedy}. The worker's log names the part")
     if old_conversions.get() or (shape.asks_for_plain and not shape.converts):
         return
     if flags == IS_INCOMPLETE:
         problem = "would arrive changed, or without some of its fields"
-        remedy = "the worker's log names the part. To get plain data, annotate the result as Any"
-        raise Changed(problem, remedy + _REDRIVE)
+        remedy = "the worker's log names the part, and says what to change"
+        raise Changed(problem, f"{remedy}. Or {_AS_ANY}{_REDRIVE}")
     if not (shape.converts and _preserves(shape, data)):
         problem = "would arrive changed, because its return annotation does not name its class"
         remedy = "annotate the result with its class, or as Any to get plain data"
-        raise Changed(problem, remedy + _REDRIVE)
+        raise Changed(problem, f"{remedy}{_REDRIVE}. In place of a database row, return its id")
 
 
 class Anything(ByClass):

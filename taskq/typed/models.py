@@ -18,16 +18,28 @@ import json
 import threading
 from collections.abc import Callable, Iterator
 from functools import cached_property
+from itertools import chain, repeat
 from typing import Any, NamedTuple
 
-from taskq.typed.difference import Change, Difference, differences, is_equal, judge
+from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.lazy_text import json_default
 from taskq.typed.model_schemas import PydanticInput, struct_input
+from taskq.typed.multidicts import refuse_repeated_keys
+from taskq.typed.notes import has_notes
 from taskq.typed.order import sets_sorted
 from taskq.typed.reading import Additions, Reading, changes, current, filled, lacking, parts_of
 from taskq.typed.scalars import textual
 from taskq.typed.schemas import ACCEPTS, Definitions, JsonSchema
-from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
+from taskq.typed.shape import (
+    Changed,
+    ClassShape,
+    Mismatch,
+    Shape,
+    library_of,
+    old_conversions,
+    unreadable,
+)
+from taskq.typed.unset import add_unset_notes, apply_unset_notes
 from taskq.typed.zones import with_zone_notes, with_zones
 
 # The types of the nodes in a pydantic core schema that have fields.
@@ -36,6 +48,7 @@ _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
 _COMPLETE = "__pydantic_complete__"
 # This lock is held while `_timeless_validator` temporarily modifies pydantic classes.
 _building = threading.Lock()
+_json_text = json.JSONEncoder(default=json_default).encode
 
 
 def model_shape(kind: type) -> Callable[[type, Any], Shape] | None:
@@ -59,6 +72,8 @@ class _Traits(NamedTuple):
     has_times: bool
     # Whether any field requires a date in the future.
     is_timed: bool = False
+    # Whether any field of a pydantic model has a default, and so may be unset.
+    has_defaults: bool = False
 
 
 class _RoundTrip(NamedTuple):
@@ -87,6 +102,7 @@ class _Model(ClassShape):
     def write(self, value: object) -> Any:
         if not self.owns(value):
             self._refuse_subclass(value)
+            refuse_repeated_keys(value)
             # The value is not an instance, so validate it as if it were received data. Such data
             # must be plain. So a datetime passed for `AwareDatetime`, for example, is first
             # converted to a string.
@@ -95,6 +111,8 @@ class _Model(ClassShape):
         try:
             return self._dump(value)
         except (TypeError, ValueError) as error:
+            if not old_conversions.get():
+                _refuse_binary(value)
             raise Mismatch(f"cannot be written: {error}") from None
         except Mismatch, RecursionError:
             raise
@@ -175,11 +193,16 @@ class _Model(ClassShape):
     def _read(self, data: object) -> Any:
         # Convert to JSON first, because a strict model accepts a date as a string only from JSON.
         try:
-            text = json.dumps(data, default=json_default)
+            text = _json_text(data)
         except TypeError, ValueError:
             raise self.wrong_type(data) from None
         value = self._load(text)
-        return with_zones(value, data) if self._traits.has_times else value
+        traits = self._traits
+        if not ((traits.has_times or traits.has_defaults) and has_notes(data)):
+            return value
+        if traits.has_defaults:
+            apply_unset_notes(value, data)
+        return with_zones(value, data) if traits.has_times else value
 
     def _dump(self, value: object) -> Any:
         """Serializes a value. Raises Changed if it would arrive with an unacceptable difference."""
@@ -195,6 +218,8 @@ class _Model(ClassShape):
         # untyped field. Such a set arrives as a list, however, and so appears in `changed_parts`.
         if changed_parts or self._traits.has_sets:
             data = sets_sorted(data, value)
+        if self._traits.has_defaults and "exclude_unset" not in form and not old_conversions.get():
+            add_unset_notes(data, value)
         return with_zone_notes(data, value) if self._traits.has_times else data
 
     def _with_remade(
@@ -371,7 +396,8 @@ class _Pydantic(_Model):
         has_sets = any(node.get("type") in ("set", "frozenset") for node in nodes)
         is_timed = any(node.get("now_op") == "future" for node in nodes)
         has_times = any(node.get("type") in ("datetime", "time") for node in nodes)
-        return _Traits(generated, has_sets, has_times, is_timed)
+        has_defaults = any(node.get("type") == "default" for node in nodes)
+        return _Traits(generated, has_sets, has_times, is_timed, has_defaults)
 
     @cached_property
     def _timeless_validator(self) -> Any:
@@ -451,6 +477,17 @@ class _TableRow(_Pydantic):
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
         return self._adapter.json_schema(), {}
+
+
+def _refuse_binary(value: object, place: str = "", owners: tuple[int, ...] = ()) -> None:
+    """Raises Changed if a model has bytes that are not UTF-8, which pydantic writes as text."""
+    if isinstance(value, bytes | bytearray) and value.decode(errors="ignore").encode() != value:
+        remedy = 'set ser_json_bytes="base64" and val_json_bytes="base64" in its model_config'
+        raise Changed("has binary bytes, which its model writes as text", remedy, place)
+    if id(value) not in owners:
+        names = [f".{name}" for name in field_names(value) or ()]
+        for name, part in zip(chain(names, repeat("[...]")), parts_of(value), strict=False):
+            _refuse_binary(part, place + name, (*owners, id(value)))
 
 
 def _nodes(schema: Any) -> Iterator[dict[str, Any]]:

@@ -8,7 +8,7 @@ it is an ordinary string, so notes affect neither unique keys nor anything that 
 keys of the data.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import accumulate, chain, count, pairwise, repeat
 from typing import Any, NamedTuple
 
@@ -20,7 +20,8 @@ _UNNOTED = frozenset({type(None), bool, int, float, str})
 class Note(NamedTuple):
     """The facts about a value that its text omits."""
 
-    # The kind of the value, if no annotation names it (see `unannotated.py`). Otherwise "".
+    # The kind of the value, if no annotation names it (see `unannotated.py`), or "unset" on the key
+    # of a model's field (see `unset.py`). Otherwise "".
     kind: str = ""
     # The IANA name of its time zone, or "".
     zone: str = ""
@@ -75,12 +76,45 @@ def with_strings(data: object, convert: Callable[[str], Any]) -> Any:
         return convert(data)
     if isinstance(data, dict):
         return {
-            with_strings(key, convert): with_strings(member, convert)
+            convert(key) if isinstance(key, str) else key: with_strings(member, convert)
             for key, member in data.items()
         }
-    if isinstance(data, list | tuple):
+    if isinstance(data, (list, tuple)):
         return [with_strings(member, convert) for member in data]
     return data
+
+
+def with_noted(data: Any, convert: Callable[[Noted], Any]) -> Any:
+    """Does the same as `with_strings` for only the noted strings, which is faster."""
+    if type(data) is Noted:
+        return convert(data)
+    if isinstance(data, dict):
+        return {
+            convert(key) if type(key) is Noted else key: (
+                member if type(member) in _UNNOTED else with_noted(member, convert)
+            )
+            for key, member in data.items()
+        }
+    if isinstance(data, (list, tuple)):
+        return [with_noted(member, convert) for member in data]
+    return data
+
+
+def strings_of(data: object) -> list[str]:
+    """Returns the strings and keys of plain data, in the order of `with_strings`."""
+    strings: list[str] = []
+    _collect_strings([data], strings)
+    return strings
+
+
+def _collect_strings(members: Iterable[object], strings: list[str]) -> None:
+    for member in members:
+        if isinstance(member, str):
+            strings.append(member)
+        elif isinstance(member, dict):
+            _collect_strings(chain.from_iterable(member.items()), strings)
+        elif isinstance(member, (list, tuple)):
+            _collect_strings(member, strings)
 
 
 def without_notes(data: object) -> Any:
@@ -110,15 +144,9 @@ def with_notes_of(original: object, edited: object) -> Any:
 def positions_of_notes(data: object) -> dict[Note, list[int]]:
     """Returns each note in the data, with the positions of the strings that have it."""
     positions: dict[Note, list[int]] = {}
-    counter = count()
-
-    def record(text: str) -> str:
-        position = next(counter)
+    for position, text in enumerate(strings_of(data)):
         if type(text) is Noted:
             positions.setdefault(text.note, []).append(position)
-        return text
-
-    with_strings(data, record)
     return positions
 
 
@@ -145,4 +173,9 @@ def attach(data: object, packed: bytes) -> Any:
     except TypeError, ValueError, msgpack.UnpackException:
         raise ValueError("the notes on its values are damaged") from None
     counter = count()
-    return with_strings(data, lambda text: noted(text, by_position.get(next(counter), NO_NOTE)))
+
+    def add_note(text: str) -> str:
+        note = by_position.get(next(counter))
+        return noted(text, note) if note else text
+
+    return with_strings(data, add_note)

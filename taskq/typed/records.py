@@ -18,6 +18,7 @@ from typing import Any
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
+from taskq.typed.multidicts import refuse_repeated_keys
 from taskq.typed.notes import without_notes
 from taskq.typed.reading import Reading, changes, current, is_generated
 from taskq.typed.schemas import Definitions, JsonSchema, record
@@ -157,6 +158,7 @@ class Dataclass(RecordShape):
             raise Mismatch(problem, f".{self._required_init_vars[0]}")
         if not (self.owns(value) or self._is_redefinition(type(value))):
             self._refuse_subclass(value)
+            refuse_repeated_keys(value)
             if isinstance(value, dict):
                 unknown = value.keys() - self._fields.keys()
                 if unknown:
@@ -340,12 +342,16 @@ class KeyedDict(RecordShape):
         return isinstance(value, dict) and self._required <= value.keys() <= self._fields.keys()
 
     def write(self, value: Any) -> Any:
+        refuse_repeated_keys(value)
         shapes = self._shapes_by_key(value)
         return {key: convert_part(f"[{key!r}]", shape.write, value[key]) for key, shape in shapes}
 
     def read(self, data: Any) -> Any:
         shapes = self._shapes_by_key(data)
         return {key: convert_part(f"[{key!r}]", shape.read, data[key]) for key, shape in shapes}
+
+    def part(self, key: str | int) -> Shape:
+        return self._fields.get(str(key), self.further)
 
     def _shapes_by_key(self, mapping: object) -> list[tuple[str, Shape]]:
         """Checks that a dict has the required keys, and returns each of its keys with a shape."""

@@ -152,8 +152,8 @@ class Scalar(ClassShape):
     def _read_other(self, data: object) -> Any:
         """Reads a noted text, or a value that was already rebuilt from its note."""
         if type(data) is Noted:
-            value = self.read(exact(data))
-            return in_zone(value, data.note) if isinstance(value, datetime | time) else value
+            value = self.read(str.__str__(data))
+            return in_zone(value, data.note) if isinstance(value, (datetime, time)) else value
         if self._kind in _FORMATS and self.owns(data):
             return data
         raise self.wrong_type(data)

@@ -63,6 +63,10 @@ class Changed(Mismatch):
         super().__init__(f"{problem}; {remedy}", place)
 
 
+class Unstorable(Changed):
+    """Raised when a part of a value would be lost under any annotation."""
+
+
 class Shape:
     """Converts the values of one annotation to plain data and back."""
 
@@ -102,6 +106,10 @@ class Shape:
 
     def member(self) -> Shape | None:
         """Returns the shape of the items if the annotation is a collection, or else None."""
+        return None
+
+    def part(self, key: str | int) -> Shape | None:
+        """Returns the shape at a key of a TypedDict or an index of a tuple, or else None."""
         return None
 
     def wrong_type(self, value: object) -> Mismatch:

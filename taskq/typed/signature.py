@@ -27,12 +27,13 @@ from taskq.typed.shape import (
     Changed,
     Mismatch,
     Shape,
+    Unstorable,
     log,
     old_conversions,
     using_old_conversions,
     whole,
 )
-from taskq.typed.unannotated import Unannotated, arrival_of, read_noted
+from taskq.typed.unannotated import Unannotated, Unpacked, arrival_of, read_noted
 from taskq.typed.untyped import UNTYPED, Untyped
 from taskq.warning import warn_once
 
@@ -164,6 +165,7 @@ class CallShape:
         self._strict = strict
         self._is_hidden = is_hidden
         self._anything = Anything(key_types)
+        self._by_class = ByClass(key_types)
         self._unannotated = Unannotated(key_types)
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
@@ -182,7 +184,9 @@ class CallShape:
                 if parameter.kind is not Parameter.POSITIONAL_ONLY:
                     self._named[parameter.name] = shape
         # Whether `read` has anything to convert or check.
-        self._needs_reading = strict or any(shape.converts for _, shape in parameters)
+        self._needs_reading = strict or any(
+            shape.converts or isinstance(shape, Unpacked) for _, shape in parameters
+        )
         self.parameters = parameters
         self.result = result
 
@@ -196,9 +200,9 @@ class CallShape:
             return positional, {}
         name, shape = self._var_positional
         for index, value in enumerate(args[len(positional) :]):
-            positional.append(convert(f"{name}[{index}]", shape, value))
+            positional.append(convert(f"{name}[{index}]", _unpacked(shape, index), value))
         keywords = {
-            name: convert(name, self._named.get(name, self._var_keyword), value)
+            name: convert(name, self._named.get(name) or _unpacked(self._var_keyword, name), value)
             for name, value in kwargs.items()
         }
         return positional, keywords
@@ -272,24 +276,40 @@ class CallShape:
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             problem = _problem_of_result(error)
             is_changed = isinstance(error, Changed)
+            is_unstorable = isinstance(error, Unstorable)
+        loss = None
         if not (self.result.converts or self.result.asks_for_plain):
             # Readers ignore such an annotation, so the result may arrive as if it had none.
             try:
                 return _checked(self._unannotated, value, flaw)
             except Exception as error:  # noqa: BLE001 - a class may raise anything
                 is_changed = is_changed or isinstance(error, Changed)
-        self.warn_once("the result", f"{problem}. It is stored as plain data")
+            # Adding an annotation cannot correct a result that its own classes would change.
+            loss = self._loss_by_class(value)
+        self.warn_once("the result", f"{loss or problem}. It is stored as plain data")
         try:
             with using_old_conversions():
                 data = self._write_leniently(value, flaw)
             if is_marked(data) or old_conversions.get():
                 return data
+            if is_unstorable:
+                return [MARK, data, misfits.HAS_STAND_INS]
+            if loss:
+                return [MARK, data, misfits.IS_INCOMPLETE]
             if not (is_changed or self.result.asks_for_plain):
                 is_changed = misfits.arrives_changed(self.result, value, data)
         except Exception:  # noqa: BLE001 - a class may raise anything
             data = misfits.with_stand_ins(self._anything, value, flaw)
             return [MARK, data, misfits.HAS_STAND_INS]
         return misfits.silently_marked(self.result, data) if is_changed else data
+
+    def _loss_by_class(self, value: object) -> Changed | None:
+        """Returns the change that a result would undergo if its own classes were annotated."""
+        try:
+            whole("the result", self._by_class.write, value)
+        except Exception as error:  # noqa: BLE001 - a class may raise anything
+            return error if isinstance(error, Changed) else None
+        return None
 
     def _write_leniently(self, value: object, flaw: Flaw) -> Any:
         """Converts a result by its annotation if possible, and otherwise by its own classes."""
@@ -326,6 +346,13 @@ class CallShape:
             raise UnreadableResult(f"{self._title}: {problem}") from None
         self.warn_once("a read", f"{problem}; it is returned as it is")
         return data[1] if is_marked(data) else data
+
+
+def _unpacked(shape: Shape, key: str | int) -> Shape:
+    """Returns the shape for one of `*args` or `**kwargs`, given the shape of their annotation."""
+    if isinstance(shape, Unpacked) and not old_conversions.get():
+        return shape.packed.part(key) or shape
+    return shape
 
 
 def _checked(shape: Shape, value: object, flaw: Flaw) -> Any:

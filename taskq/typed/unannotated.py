@@ -15,13 +15,21 @@ from typing import Any
 from taskq.primitives.exact import exact
 from taskq.typed.difference import is_equal
 from taskq.typed.lazy_text import evaluated
-from taskq.typed.notes import Note, note_of, noted, with_strings, without_notes
+from taskq.typed.notes import Note, Noted, note_of, noted, with_noted
 from taskq.typed.scalars import BY_FORMAT
 from taskq.typed.shape import Changed, Mismatch, Shape, kind_of, old_conversions
 from taskq.typed.untyped import SCALARS, Untyped
 
 # The kind of a number, boolean or None that is the key of a dict.
 _KEY = "key"
+# Each other kind is a JSON Schema `format`. A datetime is also a date, so it comes first.
+_KINDS = {
+    "decimal": Decimal,
+    "date-time": datetime,
+    "date": date,
+    "time": time,
+    "duration": timedelta,
+}
 _REMEDY = "name its class in the annotation"
 
 
@@ -39,6 +47,8 @@ class Unannotated(Untyped):
     def write(self, value: Any) -> Any:
         if type(value) in SCALARS:
             return value
+        if type(value) in _KINDS.values():  # A shortcut past the tests for containers.
+            return self._write_object(value)
         data = super().write(value)
         if type(data) is dict and len(data) != len(value):
             raise Changed("has two keys that would arrive as one", "use keys of one type")
@@ -86,20 +96,27 @@ class Unresolved(Unannotated):
         )
 
 
+class Unpacked(Unannotated):
+    """The shape for `*args` or `**kwargs` with `Unpack[T]`. `packed` is the shape for `T`."""
+
+    def __init__(self, packed: Shape, key_types: tuple[type, ...]) -> None:
+        super().__init__(key_types)
+        self.packed = packed
+
+
 def with_kind(value: Any) -> str | None:
     """Returns a value's text with its kind as a note, or None if no kind fits the value.
 
     Raises Changed for an instance of a subclass that has more to it than that text.
     """
-    # Each kind is the value's JSON Schema `format`. A datetime is also a date, so it comes first.
-    classes = ("date-time", datetime), ("date", date), ("time", time), ("duration", timedelta)
-    for kind, base in (*classes, ("decimal", Decimal)):
+    for kind, base in _KINDS.items():
         if isinstance(value, base):
             shape = BY_FORMAT[kind]
             text = shape.serialize(value)
             if type(value) is not base and not _is_read_back(shape.read, text, value):
                 raise Changed(f"is {kind_of(value)}, and would arrive changed", _REMEDY)
-            return noted(text, note_of(text)._replace(kind=kind))
+            _, zone, fold = note_of(text)
+            return noted(text, Note(kind, zone, fold))
     return None
 
 
@@ -115,11 +132,11 @@ def revived(data: object) -> Any:
 
     Raises Mismatch if such a text is invalid.
     """
-    return with_strings(data, _value_of)
+    return with_noted(data, _value_of)
 
 
-def _value_of(text: str) -> Any:
-    kind = note_of(text).kind
+def _value_of(text: Noted) -> Any:
+    kind = text.note.kind
     if kind == _KEY:
         return _key_of(text)
     return BY_FORMAT[kind].read(text) if kind in BY_FORMAT else text
@@ -136,7 +153,12 @@ def _key_of(text: str) -> Any:
 
 def arrival_of(data: object) -> Any:
     """Returns the value that noted data stands for, if its annotation converts nothing."""
-    return without_notes(revived(data))
+    return with_noted(data, _arrival_of_text)
+
+
+def _arrival_of_text(text: Noted) -> Any:
+    value = _value_of(text)
+    return exact(value) if value is text else value
 
 
 def read_noted(shape: Shape, data: object) -> Any:

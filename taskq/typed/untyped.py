@@ -12,6 +12,7 @@ from taskq.primitives.exact import exact
 from taskq.typed.difference import field_names
 from taskq.typed.lazy_text import evaluated, is_lazy_text
 from taskq.typed.models import model_shape
+from taskq.typed.multidicts import refuse_repeated_keys
 from taskq.typed.scalars import textual
 from taskq.typed.shape import Mismatch, Shape, convert_part, kind_of
 
@@ -38,6 +39,7 @@ class Untyped(Shape):
             return value
         # The tests for `SCALARS` save building a place for each member.
         if isinstance(value, _DICTS):
+            refuse_repeated_keys(value)
             data = {}
             for key, item in value.items():
                 if type(item) not in SCALARS:

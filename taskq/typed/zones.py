@@ -6,14 +6,15 @@ week" would be an hour off after the clocks have changed.
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime, time, timezone
+from decimal import Decimal
+from functools import lru_cache
 from importlib import import_module
 from operator import is_
 from typing import Any
 
 from taskq.typed.difference import field_names
-from taskq.typed.notes import NO_NOTE, Note, has_notes, note_of, noted, with_strings
+from taskq.typed.notes import NO_NOTE, Note, note_of, noted, strings_of, with_strings
 from taskq.typed.shape import log
 from taskq.warning import warn_once
 
@@ -47,7 +48,7 @@ def in_zone(moment: Any, note: Note) -> Any:
     try:
         if is_of_pytz:
             return _in_zone_of_pytz(moment, note.zone.removeprefix(_PYTZ))
-        zone = import_module("zoneinfo").ZoneInfo(note.zone)
+        zone = _zone_named(note.zone)
     except ImportError, KeyError, ValueError, OSError:
         text = f"The time zone {note.zone!r:.60} is unknown here, so only its offset arrives."
         warn_once(log, f"{text} Install the package {'pytz' if is_of_pytz else 'tzdata'}.")
@@ -57,6 +58,11 @@ def in_zone(moment: Any, note: Note) -> Any:
         return local
     # The sender has other rules for this zone. The instant matters more than the time of day.
     return moment.astimezone(zone) if isinstance(moment, datetime) else moment
+
+
+@lru_cache
+def _zone_named(name: str) -> Any:
+    return import_module("zoneinfo").ZoneInfo(name)
 
 
 def _in_zone_of_pytz(moment: Moment, name: str) -> Moment:
@@ -81,7 +87,7 @@ def with_zone_notes(data: object, model: object) -> Any:
         return moment
 
     def add_note(text: str) -> str:
-        waiting = notes.get(_standard_text(text))
+        waiting = notes.get(_standard_text(text)) if ":" in text else None
         return noted(text, waiting.popleft()) if waiting else text
 
     _with_moments(model, record)
@@ -91,29 +97,26 @@ def with_zone_notes(data: object, model: object) -> Any:
 
 def with_zones(model: object, data: object) -> Any:
     """Returns a model that a library has just read from `data`, with the zones of the notes."""
-    if not has_notes(data):
-        return model
     notes: defaultdict[str, deque[Note]] = defaultdict(deque)
-
-    def record(text: str) -> str:
-        notes[_standard_text(text)].append(note_of(text))
-        return text
+    for text in strings_of(data):
+        if ":" in text:
+            notes[_standard_text(text)].append(note_of(text))
 
     def add_zone(moment: Moment) -> Any:
         waiting = notes.get(moment.isoformat())
         note = waiting.popleft() if waiting else NO_NOTE
         return in_zone(moment, note) if note.zone or note.fold else moment
 
-    with_strings(data, record)
     return _with_moments(model, add_zone)
 
 
 def _standard_text(text: str) -> str:
     """Returns the `isoformat` of the datetime or time that a text spells, or else ""."""
-    if ":" in text:
-        for kind in (datetime, time):
-            with suppress(ValueError):
-                return kind.fromisoformat(text).isoformat()
+    for kind in (datetime, time):
+        try:
+            return kind.fromisoformat(text).isoformat()
+        except ValueError:
+            continue
     return ""
 
 
@@ -122,9 +125,9 @@ def _with_moments(value: Any, convert: Callable[[Any], Any], owners: tuple[int, 
 
     `owners` are the ids of the objects around the value. An excluded field may refer back to one.
     """
-    if isinstance(value, datetime | time):
+    if isinstance(value, (datetime, time)):
         return convert(value)
-    if isinstance(value, str | int | float) or id(value) in owners:
+    if isinstance(value, (str, int, float, Decimal)) or id(value) in owners:
         return value
     owners = (*owners, id(value))
     if isinstance(value, (dict, *_COLLECTIONS)):

@@ -48,7 +48,6 @@ from taskq.outbox.in_django import join
 from taskq.outbox.table import RowState
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
-from taskq.typed.codec import JSON
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -244,7 +243,7 @@ class Backend(BaseTaskBackend):
                 # and content type, which together are called the payload's place.
                 place = place_of_payload(entry.name, entry.headers)
                 payload = opened(self.configured.codec, entry.payload, *place)
-                call = JSON.decode(payload or b"{}")
+                call = results.decoded(payload)
                 args = call.get("args", ())
                 kwargs = call.get("kwargs", {})
                 return results.new_result(task, str(task_id), args, kwargs)
@@ -256,7 +255,7 @@ class Backend(BaseTaskBackend):
         if task is None:
             raise TaskResultDoesNotExist(f"{status.id}: the project has no task {status.name!r}")
         task = results.as_enqueued(task, self.alias, status.queue, status.headers)
-        stored = JSON.decode(self._stored_json(status) or b"{}")
+        stored = results.decoded(self._stored_json(status))
         args = stored.get("args", ())
         kwargs = stored.get("kwargs", {})
         result = results.new_result(task, str(status.id), args, kwargs)

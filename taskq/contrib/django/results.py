@@ -26,12 +26,18 @@ from taskq.results import TaskState
 from taskq.text.error_text import decisive_error
 from taskq.typed.codec import JSON
 from taskq.typed.lazy_text import all_evaluated
+from taskq.typed.multidicts import refuse_repeated_keys
+from taskq.typed.reading import parts_of
+from taskq.typed.shape import Mismatch, whole
+from taskq.typed.unannotated import Unannotated, arrival_of
 
 # Arguments above this size are not copied into the result, to leave space for the return value.
 REPEATED_SIZE_MAX = 64 * KIB
 # The limit on the arguments and the return value together. Above it, the arguments are left out
 # too. A cluster with the default `result_size_max` accepts a result of this size.
 _BOTH_SIZE_MAX = MIB - KIB
+
+_UNANNOTATED = Unannotated(JSON.key_types)
 
 # The names of the headers.
 _PRIORITY = "django-priority"
@@ -71,12 +77,27 @@ def new_result(
         started_at=None,
         last_attempted_at=None,
         finished_at=None,
-        args=all_evaluated(list(args)),
-        kwargs=all_evaluated(dict(kwargs)),
+        args=plain(list(args)),
+        kwargs=plain(dict(kwargs)),
         backend=task.backend,
         errors=[],
         worker_ids=[],
     )
+
+
+def plain(value: Any) -> Any:
+    """Evaluates the lazy text in a value. Raises `TypeError` for a form that would lose values."""
+    try:
+        _refuse_lossy_forms(value)
+    except Mismatch as mismatch:
+        raise TypeError(f"a value {mismatch.problem}") from None
+    return all_evaluated(value)
+
+
+def _refuse_lossy_forms(value: object) -> None:
+    refuse_repeated_keys(value)
+    for part in parts_of(value):
+        _refuse_lossy_forms(part)
 
 
 def update(frozen: TaskResult[Any] | Task[..., Any], **values: Any) -> None:
@@ -124,22 +145,33 @@ def _date_in(headers: Mapping[str, str], name: str) -> datetime | None:
 
 def payload_of(result: TaskResult[Any]) -> bytes:
     """Encodes a call's arguments as the task's payload."""
-    return JSON.encode({"args": result.args, "kwargs": result.kwargs})
+    call = {"args": _data_of(result.args, "args"), "kwargs": _data_of(result.kwargs, "kwargs")}
+    return JSON.encode_payload(call)
+
+
+def _data_of(value: object, place: str) -> Any:
+    """Returns the data for a value that Django has normalized, with notes on the keys of dicts."""
+    try:
+        return whole(place, _UNANNOTATED.write, value)
+    except Mismatch as mismatch:
+        raise TypeError(str(mismatch)) from None
+
+
+def decoded(packed: bytes | None) -> Any:
+    """Decodes a payload or a stored result. The keys of its dicts get their types back."""
+    return arrival_of(JSON.decode_noted(packed or b"{}"))
 
 
 def result_to_store(result: TaskResult[Any], value: object) -> dict[str, Any]:
     """Returns the result to store for the current task, which has returned `value`.
 
-    Dictionary keys become strings, as in Django's database backend. Raises `ValueError` if the
-    value cannot be represented in JSON.
+    Raises `TypeError` or `ValueError` if the value cannot be represented in JSON.
     """
-    payload = payload_of(result)
-    encoded_value = JSON.encode(value)
-    stored = {"return_value": JSON.decode(encoded_value)}
-    space_left = _BOTH_SIZE_MAX - len(encoded_value)
+    stored = {"return_value": value}
+    space_left = _BOTH_SIZE_MAX - len(JSON.encode_result(_data_of(value, "the value")))
     is_hidden = HIDE_ARGS_HEADER in current_task().headers  # Viewers can read the result.
-    if not is_hidden and len(payload) <= min(REPEATED_SIZE_MAX, space_left):
-        stored.update(JSON.decode(payload))
+    if not is_hidden and len(payload_of(result)) <= min(REPEATED_SIZE_MAX, space_left):
+        stored.update(args=result.args, kwargs=result.kwargs)
     return stored
 
 

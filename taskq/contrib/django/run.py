@@ -48,7 +48,6 @@ from taskq.functions.function import PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Retry, Rules
 from taskq.results import TaskState
-from taskq.typed.lazy_text import all_evaluated
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -65,9 +64,12 @@ _log = logging.getLogger("taskq.worker")
 
 
 def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
-    """Wraps a Django task in a function that a taskq worker can call."""
+    """Wraps a Django task in a function that a taskq worker can call.
 
-    def plain(*args: Any, **kwargs: Any) -> Any:
+    Its result is annotated as `object`, because `Any` would turn the keys of dicts into text.
+    """
+
+    def plain(*args: Any, **kwargs: Any) -> object:
         django_run = DjangoRun(backend, task, args, kwargs)
         try:
             context_args = django_run.begin()
@@ -79,7 +81,7 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
             django_run.fail(error)
             raise
 
-    async def coroutine(*args: Any, **kwargs: Any) -> Any:
+    async def coroutine(*args: Any, **kwargs: Any) -> object:
         django_run = DjangoRun(backend, task, args, kwargs)
 
         async def body() -> Any:
@@ -189,7 +191,7 @@ class DjangoRun:
         if (left_open := commit.roll_back_to(self._blocks)) is not None:
             raise left_open
         try:
-            data = normalize_json(all_evaluated(value))
+            data = normalize_json(results.plain(value))
             stored = results.result_to_store(self._result, data)
         except (TypeError, ValueError, RecursionError) as error:
             kind = "TypeError" if isinstance(error, TypeError) else "ValueError"
@@ -197,7 +199,7 @@ class DjangoRun:
                 f"{kind}: the task has run, but its return value cannot be stored as JSON "
                 f"({error}); return strings, numbers, lists and dicts"
             ) from error
-        self._end(error=None, value=stored["return_value"])
+        self._end(error=None, value=data)
         return stored
 
     def fail(self, error: BaseException) -> None:

@@ -230,7 +230,7 @@ def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     An async task is run with `async_to_sync`, so that its database queries use the test's thread.
     """
 
-    def call(*args: Any, **kwargs: Any) -> Any:
+    def call(*args: Any, **kwargs: Any) -> object:
         run = _RunInTest(backend, task, args, kwargs)
         try:
             # Reset the language and the time zone, because a task in a real worker does not inherit

@@ -30,6 +30,10 @@ REWORDED = {
     'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskCancelled': (
         'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskFailed'
     ),
+    # The release named no remedy for a set.
+    "is a set, which json cannot carry\n": (
+        "is a set, which json cannot carry; convert it to a list\n"
+    ),
     # The tutorial is played from after its installation.
     "pip install --quiet 'taskq": "pip install --quiet --find-links . 'taskq",
     # The release reported success for a batch with a refused task, and for a refused row.

@@ -552,7 +552,7 @@ def test_a_step_is_read_once_its_annotation_is_its_own_class(app, work):
     handle = order.submit()
     for kind in (Payment | CardPayment, CardPayment):
         work()
-        assert "correct or remove the annotation" in error_of(handle)
+        assert "correct the annotation, or" in error_of(handle)
         kinds.append(kind)
         app.client.redrive([handle.id])
     work()

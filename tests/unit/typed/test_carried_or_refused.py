@@ -459,7 +459,7 @@ RESULTS = [
     (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}, 1]),
     (Any, SimpleNamespace(id=1), {"id": 1}),
     (bytes, "text", ["taskq:plain", "text", 1]),
-    (None, Pen(Dog()), [MARK, {"animal": {"weight": None}}, NEEDS_ANNOTATION]),
+    (None, Pen(Dog()), [MARK, {"animal": {"weight": None}}, IS_INCOMPLETE]),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
     ("Missing", Charge(cents=1), [MARK, {"cents": 1}, NEEDS_ANNOTATION]),
     (dict[str, int], Labelled(), [MARK, {"ann": 20}, NEEDS_ANNOTATION]),

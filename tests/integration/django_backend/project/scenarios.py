@@ -14,6 +14,7 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.http import QueryDict
 from django.test import TestCase, override_settings
 from django.utils import timezone
 from shop import elsewhere, tasks
@@ -50,12 +51,17 @@ def test_a_result_tells_all_of_its_task():
     made = tasks.echo.using(priority=7).enqueue("ä", (1, 2), task={3: None})
     assert (made.status, made.attempts, made.started_at) == ("READY", 0, None)
     result = tasks.echo.get_result(finished(made).id)
-    assert result.return_value == [["ä", [1, 2]], {"task": {"3": None}}]
+    assert result.return_value == [["ä", [1, 2]], {"task": {3: None}}]
     assert [result.args, result.kwargs] == result.return_value
     assert result.task == tasks.echo.using(priority=7)
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
     assert (result.attempts, result.errors) == (1, [])
     assert heard(result) == ["RUNNING", "SUCCESSFUL"]
+
+
+def test_a_form_with_a_repeated_key_is_refused():
+    with pytest.raises(TypeError, match="several values"):
+        tasks.echo.enqueue(QueryDict("item=tea&item=jam"))
 
 
 def test_coroutines():
