@@ -79,7 +79,6 @@ class Suspects:
         self._admitted: set[int] = set()
         # The holds by task id, oldest first.
         self._holds: dict[bytes, _Hold] = {}
-        # A generator of its own leaves the sequence of an app that seeds `random` unchanged.
 
     @property
     def has_admitted(self) -> bool:
