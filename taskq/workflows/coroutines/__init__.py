@@ -23,6 +23,7 @@ of timers or the end of a call in a thread. Begin with `conductor.py`, which exp
     interruptions    replays a cancelled step whose timeout was not recorded
     uncaught         prevents retries that would only repeat a timeout
     undoing          keeps branches from disturbing an undo
+    leftovers        passes a cancellation on to the other members of a gather
     pauses           records the waits that a replay cannot repeat
     lookout          polls for results while a run cannot be suspended
     awaiting         finds out what an asyncio task is waiting for

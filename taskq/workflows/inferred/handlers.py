@@ -9,9 +9,9 @@ to a *clean-up* block. The clean-up block is mapped to the next enclosing statem
 
 import dis
 from collections import ChainMap
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import lru_cache
-from itertools import islice
+from itertools import count, islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
@@ -25,6 +25,14 @@ Clause = tuple[type[BaseException], ...]
 _VARIABLE_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
 _NO_OPERATIONS = ("NOP", "NOT_TAKEN")
 _INSTRUCTION_SIZE = 2
+_EXIT_METHODS = ("__exit__", "__aexit__")
+# These only resume the generator of a `@contextmanager`, which has its own `finally` block.
+_GENERATOR_EXITS = ("_GeneratorContextManager.__exit__", "_AsyncGeneratorContextManager.__aexit__")
+_CACHE_SIZE = 1_024
+
+# The results of `_find_finally_offsets`, which every new step needs. Hashing code is slow, so the
+# key is the id of the code. The value includes the code, which keeps that id from being reused.
+_finally_offsets: dict[int, tuple[CodeType, Container[int]]] = {}
 
 
 class Statement(NamedTuple):
@@ -45,33 +53,73 @@ class Statement(NamedTuple):
 
 def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
     """Yields the statements that enclose an instruction, innermost first. Skips taskq's code."""
-    if frame.f_globals.get("__name__", "").startswith("taskq."):
+    if _is_of_taskq(frame):
         return
     table = _table_of(frame.f_code)
     for is_handling, clean_up in table.around(offset):
-        clauses = table.clauses.get(clean_up)
-        if clauses is not None:
-            caught = [_classes(frame, names) or (BaseException,) for names in clauses]
-            yield Statement(is_handling, caught, _classes(frame, table.passed.get(clean_up, [])))
+        if clean_up in table.clauses:
+            yield _statement(frame, table, clean_up, is_handling=is_handling)
+
+
+def tries_ahead(frame: FrameType) -> Iterator[Statement]:
+    """Yields the `try` statements that begin after a frame's current instruction."""
+    if _is_of_taskq(frame):
+        return
+    table = _table_of(frame.f_code)
+    begun = {
+        clean_up
+        for offset in table.targets
+        if offset <= frame.f_lasti
+        for _, clean_up in table.around(offset)
+    }
+    for clean_up, clauses in table.clauses.items():
+        if clean_up not in begun and (clauses or clean_up in table.finally_clean_ups):
+            yield _statement(frame, table, clean_up, is_handling=False)
+
+
+def _statement(frame: FrameType, table: _Table, clean_up: int, *, is_handling: bool) -> Statement:
+    caught = [_classes(frame, names) or (BaseException,) for names in table.clauses[clean_up]]
+    return Statement(is_handling, caught, _classes(frame, table.passed.get(clean_up, [])))
+
+
+def _is_of_taskq(frame: FrameType) -> bool:
+    name: str = frame.f_globals.get("__name__", "")
+    return name.startswith("taskq.")
 
 
 def is_in_finally(frame: FrameType) -> bool:
-    """Returns whether a frame is executing a `finally` block, with or without an exception.
+    """Returns whether a frame is in a `finally` block or exit method, whatever has led there."""
+    code = frame.f_code
+    known = _finally_offsets.get(id(code))
+    if known is None:
+        if len(_finally_offsets) >= _CACHE_SIZE:
+            _finally_offsets.clear()
+        known = _finally_offsets[id(code)] = code, _find_finally_offsets(frame)
+    return frame.f_lasti in known[1]
 
-    Python compiles the block several times. Only the copy for exceptions is marked as a handler,
-    but all copies have the same position in the source.
+
+def _find_finally_offsets(frame: FrameType) -> Container[int]:
+    """Returns the instructions of a frame's function for which `is_in_finally` is true.
+
+    Python compiles a `finally` block several times. Only the copy for exceptions is marked as a
+    handler, but all copies have the same position in the source.
     """
-    if frame.f_globals.get("__name__", "").startswith("taskq."):
-        return False
-    table = _table_of(frame.f_code)
-    positions = list(frame.f_code.co_positions())
-    current = positions[frame.f_lasti // _INSTRUCTION_SIZE]
-    return any(
-        is_handling and clean_up in table.finally_clean_ups
-        for index, position in enumerate(positions)
-        if position == current
-        for is_handling, clean_up in table.around(index * _INSTRUCTION_SIZE)
-    )
+    code = frame.f_code
+    if _is_of_taskq(frame):
+        return ()
+    if code.co_name in _EXIT_METHODS and code.co_qualname not in _GENERATOR_EXITS:
+        return range(len(code.co_code))
+    if not code.co_exceptiontable:
+        return ()
+    table = _table_of(code)
+    positions = dict(zip(count(0, _INSTRUCTION_SIZE), code.co_positions(), strict=False))
+    in_handlers = {
+        position
+        for offset, position in positions.items()
+        for is_handling, clean_up in table.around(offset)
+        if is_handling and clean_up in table.finally_clean_ups
+    }
+    return {offset for offset, position in positions.items() if position in in_handlers}
 
 
 def discards_result(frame: FrameType) -> bool:
@@ -114,7 +162,7 @@ class _Table:
         self.finally_clean_ups = {
             self.targets[handler]
             for handler in self.handlers
-            if not self.clauses[self.targets[handler]]
+            if not (self.clauses[self.targets[handler]] or self.targets[handler] in self.passed)
             and self._opnames[handler + _INSTRUCTION_SIZE] != "WITH_EXCEPT_START"
         }
         self._opnames.clear()  # The table is cached, and no longer needs these.
@@ -182,7 +230,7 @@ class _Table:
             self.discarding.update(range(send.offset, after, _INSTRUCTION_SIZE))
 
 
-_table_of = lru_cache(maxsize=1_024)(_Table)
+_table_of = lru_cache(maxsize=_CACHE_SIZE)(_Table)
 
 
 def _classes(frame: FrameType, names: Names) -> Clause:

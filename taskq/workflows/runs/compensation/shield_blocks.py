@@ -45,6 +45,8 @@ class _Block:
         self._first_made = LAST
         # The exceptions that have ended the block, and that count as bugs.
         self.bugs: list[BaseException] = []
+        # Whether the block has declared an undo, and has not committed since.
+        self.has_undo = False
 
     def add(self, name: str, made: int) -> None:
         """Adds a stored step or child."""
@@ -69,10 +71,13 @@ class ShieldBlocks:
         self._unfinished: set[_Block] = set()
         # The first steps of the broken blocks. They are known once the function has ended.
         self._broken: list[str] = []
+        # The run's position when a block with an undo last ended, having deferred the cancellation.
+        self._deferred_until: int | None = None
 
     @contextmanager
     def block(self) -> Iterator[None]:
         """Wraps one block."""
+        run = self._run
         outer = _open_blocks.get()
         block = _Block(self)
         self._unfinished.add(block)
@@ -84,8 +89,23 @@ class ShieldBlocks:
             raise
         finally:
             _open_blocks.set(outer)
-            if not self._run.is_halted:
+            if not run.is_halted:
                 self._leave(block)
+        if block.has_undo and 0 < run.cancel.number < run.steps.position:
+            self._deferred_until = run.steps.position
+
+    @property
+    def has_just_deferred_cancel(self) -> bool:
+        """Whether a block with an undo has deferred the cancellation, and no result has followed.
+
+        After any other block or result, the next block may be a refund, which must not be skipped.
+        """
+        return self._deferred_until == self._run.steps.position
+
+    def set_has_undo(self, *, has_undo: bool) -> None:
+        """Records that the caller has declared an undo, or has dropped its undos by a commit."""
+        for block in self._around_caller():
+            block.has_undo = has_undo
 
     def _leave(self, block: _Block) -> None:
         if not (block.bugs and block.first_step):

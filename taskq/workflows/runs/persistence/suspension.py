@@ -49,6 +49,8 @@ class Suspension:
     def __str__(self) -> str:
         return " and ".join(wait.note for wait in self._waits)
 
-    def reach(self, subjects: Subjects) -> None:
-        """Removes the stored waits that match a wait which the code is beginning."""
+    def reach(self, subjects: Subjects) -> bool:
+        """Removes the stored waits that match a beginning wait. Returns whether there were any."""
+        count_before = len(self._waits)
         self._waits = [wait for wait in self._waits if not subjects.matches(wait)]
+        return len(self._waits) < count_before
