@@ -10,7 +10,7 @@ import typing
 from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Mapping
 from enum import Enum
-from types import NoneType, SimpleNamespace, UnionType
+from types import GenericAlias, NoneType, SimpleNamespace, UnionType
 from typing import Any, get_args, get_origin
 
 from taskq.typed.containers import CollectionShape, DictShape, Nullable, TupleShape, UnionShape
@@ -106,8 +106,8 @@ class Shapes:
         if arguments and getattr(kind, "__name__", "") == "Mapped":
             # A SQLAlchemy column can be None until its row is flushed.
             return Nullable(self.of(arguments[0], variables))
-        if arguments and getattr(kind, "__name__", "") == "Unpack":
-            return Unpacked(self.of(arguments[0], variables), self._key_types)
+        if packed := _packed_type(annotation):
+            return Unpacked(self.of(packed, variables), self._key_types)
         if kind is typing.Literal:
             return LiteralShape(arguments, UNTYPED.write)
         if kind in (typing.Union, UnionType):
@@ -212,6 +212,14 @@ class Shapes:
             record.further = self.of(_extra_items_of(kind), variables)
         record.define(fields)
         return record
+
+
+def _packed_type(annotation: object) -> Any:
+    """Returns the `T` of `Unpack[T]` or of `*T`, or None for any other annotation."""
+    if isinstance(annotation, GenericAlias) and annotation.__unpacked__:
+        return GenericAlias(tuple, get_args(annotation))
+    is_unpack = getattr(get_origin(annotation), "__name__", "") == "Unpack"
+    return get_args(annotation)[0] if is_unpack else None
 
 
 def _empty_record(kind: Any) -> RecordShape | None:
