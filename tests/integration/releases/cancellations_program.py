@@ -3,6 +3,7 @@
 The variable FIXED says that the code is corrected. The queue "held" is paused at first.
 """
 
+import asyncio
 import os
 from contextlib import nullcontext, suppress
 
@@ -82,3 +83,30 @@ def wait_in_shield():
         submit_held("charge").result()
         taskq.undo(spec("refund"))
     taskq.sleep("approval", HOUR)
+
+
+@workflow
+def child_in_finally():
+    try:
+        try:
+            step("lock")
+        finally:
+            submit_held("unlock").result()
+        taskq.sleep("approval", HOUR)
+    except taskq.CancelRequested:
+        submit_held("refund").result()
+        raise
+
+
+@workflow
+async def gathered():
+    async def member(name):
+        try:
+            await taskq.sleep_async(name, HOUR)
+        finally:
+            await taskq.step_async(f"stop {name}", record, "gathered", "stop")
+            if name == "last":
+                child = await do.options(queue="held").submit_async("gathered", "report")
+                await child.result()
+
+    await asyncio.gather(member("first"), member("last"))

@@ -90,3 +90,28 @@ def test_workers_of_the_previous_release_finish_what_the_present_code_has_stoppe
     # That release does not wait for the shielded child, so the order of the effects may vary.
     assert handles["fallback"].status().state.name == "CANCELLED"
     assert sorted(site.effects()["fallback"]) == [["charge"], ["post"], ["refund"]]
+
+
+def test_a_cancellation_that_the_previous_release_has_raised_in_finally_stays_there(site):
+    handles = begin(site, PREVIOUS.version, ["child_in_finally"])
+    site.work(PRESENT)
+    assert finish(site, handles) == {"child_in_finally": "CANCELLED lock refund"}
+
+
+def test_a_redrive_repeats_the_clean_up_that_the_previous_release_has_not_shielded(site):
+    handles = begin(site, PREVIOUS.version, ["child_in_finally"], unheard=True)
+    site.work(PRESENT)
+    assert finish(site, handles) == {"child_in_finally": "DEAD lock"}
+    assert site.client.redrive([handles["child_in_finally"].id]) == [None]
+    assert finish(site, handles) == {"child_in_finally": "CANCELLED lock unlock refund"}
+
+
+def test_workers_of_the_previous_release_finish_a_clean_up_that_the_present_code_has_begun(site):
+    handles = begin(site, PRESENT, ["child_in_finally", "gathered"])
+    site.work(PREVIOUS.version)
+    finish(site, handles)
+    until(lambda: ["report"] in site.effects()["gathered"], within_secs=30)
+
+    assert {handle.status().state.name for handle in handles.values()} == {"CANCELLED"}
+    assert site.effects()["gathered"] == [["stop"], ["stop"], ["report"]]
+    assert sorted(site.effects()["child_in_finally"]) == [["lock"], ["refund"], ["unlock"]]
