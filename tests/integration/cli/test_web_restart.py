@@ -156,7 +156,6 @@ class Releases:
 @pytest.fixture
 def releases(tmp_path, monkeypatch):
     monkeypatch.setattr(web_start, "SETTLE_SECS", 0)
-    monkeypatch.setattr(web_server, "_warn_of_key", lambda *_: None)
     with contextlib.ExitStack() as cleanup:
         yield Releases(tmp_path, cleanup, monkeypatch)
 

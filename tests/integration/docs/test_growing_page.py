@@ -16,6 +16,7 @@ from chaos.ports import free_port
 from taskq.client.network.credential import hash_of
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import blocks_of
+from tests.waiting import until
 
 
 class Site:
@@ -60,6 +61,8 @@ class Site:
                     self.copy_to(number)
                     self.readers[number].follow(page)
             elif kind != "sh":
+                if "$ taskq reload" in body:  # A reader's first worker is serving by now.
+                    until(self.mails.exists)
                 self.readers["1"].follow(page)
 
     def copy_to(self, number):

@@ -153,8 +153,11 @@ class ChangedUndos:
         if self._held and self._has_news:
             self._has_news = False
             self._decide(is_ending=cancel.is_raised)
-            # The code may yet declare the rivals of the others.
+            # A replay may yet reach the rivals of the others.
             self._stop_at([held for held in self._held if not held.is_for_stored_work])
+        if self._held and not run.is_halted and not run.steps.is_replaying:
+            # These reverse finished work, and a later run might end before it declares them.
+            self._stop_at([held for held in self._held if held.covered_step])
         if self._places and not run.is_halted:
             self._places.note_overtaken(cancel.caller().last_wait)
 

@@ -74,6 +74,12 @@ def test_each_payment_is_refunded_once_after_a_clear_change(script, old, new, ef
             "undo:a pay:a wait", "pay:a wait undo:b ship wait", "a ship -b -a", id="removed"
         ),
         pytest.param(
+            "undo:a pay:a wait",
+            "pay:a wait shield(pay:b,undo:b) ship wait",
+            "a b ship -b -a",
+            id="removed before a shield",
+        ),
+        pytest.param(
             "undo:a:x pay:a wait", "undo:a:y pay:a wait commit(ship) wait", "a ship", id="committed"
         ),
     ],
@@ -143,6 +149,30 @@ def test_an_undo_that_has_moved_behind_its_work_stops_a_workflow_that_is_retryin
     scene.broken.clear()
     scene.broker.advance(60)
     assert scene.run() == "DEAD: pay"
+
+
+def test_a_shields_undo_is_stored_before_new_work_after_a_deploy_has_removed_another(scene):
+    has_bug = False
+
+    def order():
+        if not scene.is_deployed:
+            taskq.undo(scene.task.spec("refund a"))
+        if has_bug:
+            raise AttributeError
+        scene.step("a")
+        with taskq.shield():
+            scene.task.options(delay=60).submit("b").result()
+            taskq.undo(scene.task.spec("refund b"))
+        taskq.step.options(max_retries=1, backoff=600)("ship", scene.do, "ship")
+
+    scene.start(order, broken={"ship"})
+    scene.is_deployed = True
+    scene.broker.advance(60)
+    assert scene.run() == "RETRYING: a b"
+
+    has_bug = True
+    scene.handle.cancel()
+    assert scene.run() == "CANCELLED: a b refund b refund a"
 
 
 @pytest.mark.parametrize("order", ["abc", "acb", "bac", "bca", "cab", "cba"])
