@@ -22,6 +22,7 @@ from chaos.workflows.programs import (
 from chaos.workflows.worker import AccountedWorker, Ask, told
 from taskq.commands import CancelTask, GetStats, ListTasks, QueryStatus, RedriveDead, SubmitTask
 from taskq.errors import ErrorCode
+from taskq.machine.steps.children import REPLACED
 from taskq.messages.child_marks import HANDLED, mark_in
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.steps import ReadSteps, RedriveFrom, Signal, Signalled, Step, StepPage, Wait
@@ -279,9 +280,10 @@ class Load:
                 if owner not in ever_received:
                     found.append(f"mark: nobody has received the error of {step.name}")
             elif view.state == TaskState.COMPLETED and owner in run.failed_children:
-                # A redrive clears the mark, and a child that has timed out with it needs none.
+                # A redrive clears the mark. A child that was replaced or has timed out needs none.
                 is_redriven = any(_is_below(label, {run.label}) for label in self._redriven)
-                if not (is_redriven or child.reason.startswith(TIMED_OUT_PREFIX)):
+                is_replaced = child.reason.endswith(REPLACED)
+                if not (is_redriven or is_replaced or child.reason.startswith(TIMED_OUT_PREFIX)):
                     found.append(f"mark: a bulk redrive would repeat {step.name}")
         return found
 

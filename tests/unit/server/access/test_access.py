@@ -205,6 +205,7 @@ def test_a_grant_says_who_it_is_and_never_the_key() -> None:
 # --- protected mode -------------------------------------------------------------------------------
 
 
+@pytest.mark.pure
 def test_a_protected_node_sends_its_clients_to_no_address_that_refuses_them(monkeypatch) -> None:
     addresses = ["10.0.0.1:6379", "taskq2:6379", "", "127.0.0.1:6381", "[::1]:6382"]
     rig = Rig(Access(enabled=False, is_protected=True))
