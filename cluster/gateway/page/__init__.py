@@ -7,7 +7,8 @@
   largest views are in `task.py` and `failures.py`.
 - `survey.py` builds the cluster summary that is shown above every view.
 - `search.py` searches for tasks, and counts them.
-- `actions.py` carries out the actions that a user has confirmed.
+- `actions.py` lists the actions that a user can confirm, and carries out those on tasks. The others
+  are in `sending.py` and `controls.py`, and what they share is in `acting.py`.
 - `asking.py` sends queries to the node, and caches the results.
 
 The user guide is `docs/operations/web-ui.md`.

@@ -6,8 +6,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.actions import on_tasks, run_again
+from cluster.gateway.page.actions import on_tasks
 from cluster.gateway.page.search import count
+from cluster.gateway.page.sending import run_again
 from taskq.testing import Broker
 from tests.unit.gateway.page.rig import asker_of, fail
 
