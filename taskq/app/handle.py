@@ -81,8 +81,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
             # A workflow reads the result of its own child from its stored steps.
             return cast("Result", await source.value_async(timeout))
         core = awaited(self._client)
-        timeout = await source.arrive(core, timeout)  # Returns the time that is left.
-        data = await core.result(source.task_id, timeout=timeout)
+        data = await source.result_async(core, timeout)
         if data is None:
             return cast("Result", None)
         decode = self._decode or self._decoder(await core.status(source.task_id))
@@ -210,8 +209,8 @@ class Handle(_AppHandle[Result]):
 
     def _prepare(self, method: str) -> None:
         """Resolves a pending submit, before `method` sends a request about the task."""
-        # A plain `Source` needs no preparation. Skipping it supports mock clients without a `core`.
-        if type(self._source) is not Source:
+        # Most sources need no preparation. Skipping it supports mock clients without a `core`.
+        if type(self._source).prepare is not Source.prepare:
             finish(self._source.prepare(thread_core(self._client), method))
 
 

@@ -36,7 +36,7 @@ from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.network.tls import FilePath
 from taskq.client.pipeline import Pipeline, current_pipeline
-from taskq.client.read_ahead import InPipeline, ReadAhead
+from taskq.client.read_ahead import InPipeline
 from taskq.client.runtime.current_run import refuse_in_workflow
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -128,7 +128,6 @@ class Client:
             key_file=key_file,
             ssl_context=ssl_context,
         )
-        self._read_ahead = ReadAhead()
 
     def __repr__(self) -> str:
         return f"<Client {self.core.channel}>"
@@ -194,8 +193,9 @@ class Client:
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, passed, seconds, bool(retry_full))
-        # `_read_ahead` records the order of the submits, so that their results can be prefetched.
-        return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))
+        source = InPipeline(pipeline, submit)
+        self.core._read_ahead.submitted(source)
+        return TaskHandle(self, source)
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """Returns a context manager in which this thread's submits return immediately.

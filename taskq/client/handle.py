@@ -1,8 +1,8 @@
 """The handles that a client returns for submitted tasks.
 
 A handle consists of a client, which sends its requests, and a `Source`, which supplies the task's
-id. Usually the cluster already has the task. Subclasses of `Source` are for tasks that a pipeline,
-a database outbox or a parent workflow may not have sent yet.
+id. Usually the cluster already has the task. Subclasses of `Source` prefetch results, or are for
+tasks that a pipeline, a database outbox or a parent workflow may not have sent yet.
 
 `TaskHandle` and `AsyncTaskHandle` return results as bytes. The handles of an app have the same base
 class, and also decode the results.
@@ -10,7 +10,7 @@ class, and also decode the results.
 
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
@@ -38,11 +38,18 @@ class BlockingClient(Protocol):
     def _has_own_result(self) -> bool: ...
 
 
+class AwaitingClient(Protocol):
+    """The methods of `AsyncClient` that a source uses. A subclass or a mock may override them."""
+
+    async def result(self, task_id: bytes, *, timeout: Duration | None) -> bytes | None: ...
+    def _has_own_result(self) -> bool: ...
+
+
 class Source:
     """Identifies the task behind a handle.
 
-    This class is for a task that the cluster already has, so its hooks do nothing. Subclasses are
-    for tasks that may not have been sent yet.
+    This class is for a task that the cluster already has, so its hooks do nothing. Subclasses
+    override them for tasks that may not have been sent yet.
     """
 
     __slots__ = ("_joined", "_task_id")
@@ -86,6 +93,11 @@ class Source:
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
         """Blocks until the task has ended, and returns its result."""
         return finish(wait_for_result(thread_core(client), self.task_id, timeout))
+
+    async def result_async(self, client: AwaitingClient, timeout: Duration | None) -> bytes | None:
+        """The async version of `result`."""
+        remaining = await self.arrive(cast("Core", client), timeout)
+        return await client.result(self.task_id, timeout=remaining)
 
     def ended(self) -> CancelStatus | None:
         """Returns what `cancel` should report if the task is known to have ended, or else None."""
@@ -146,8 +158,7 @@ class AsyncTaskHandle(BaseHandle[Any]):
 
     async def result(self, timeout: Duration | None = None) -> bytes | None:
         """Waits for the result; see `Client.result`."""
-        result: bytes | None = await self._client.result(self._source.task_id, timeout=timeout)
-        return result
+        return await self._source.result_async(self._client, timeout)
 
     async def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""
@@ -189,12 +200,11 @@ class TaskHandle(BaseHandle[BlockingClient]):
         """Waits for the result; see `Client.result`."""
         client = self._client
         source = self._source
-        is_ordinary_task = type(source) is Source
+        is_made_from_id = type(source) is Source
         # `_has_own_result` is true if a subclass or a mock has overridden the client's `result`.
-        if is_ordinary_task or client._has_own_result():
+        if is_made_from_id or client._has_own_result():
             return client.result(source.task_id, timeout=timeout)
-        # The task was submitted in a pipeline, so its source may have prefetched the result.
-        return source.result(client, timeout)
+        return source.result(client, timeout)  # The source may have prefetched the result.
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""

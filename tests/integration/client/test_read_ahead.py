@@ -1,5 +1,6 @@
-"""Results of a pipeline that are collected in order come in batches."""
+"""Results that are collected in order come in batches."""
 
+import asyncio
 import gc
 import weakref
 from unittest.mock import Mock, patch
@@ -41,19 +42,67 @@ def client(node):
         yield client
 
 
-def completed(client, node, count, size=0):
+def one_by_one(client, count):
+    return [client.submit("q") for _ in range(count)]
+
+
+def in_pipeline(client, count):
     with client.pipeline():
-        handles = [client.submit("q") for _ in range(count)]
+        return one_by_one(client, count)
+
+
+def in_batch(client, count):
+    return client.submit_many([{"queue": "q"}] * count)
+
+
+def completed(client, node, count, size=0, submit=in_pipeline):
+    return complete(node, submit(client, count), size)
+
+
+def complete(node, handles, size=0):
     for handle in handles:
         node.ended[handle.id.bytes] = TaskState.COMPLETED
         node.results[handle.id.bytes] = handle.id.bytes + bytes(size)
     return handles
 
 
-def test_each_result_is_asked_for_once_and_few_alone(client, node, alone):
-    handles = completed(client, node, 300)
+@pytest.mark.parametrize("submit", [one_by_one, in_pipeline, in_batch])
+def test_each_result_is_asked_for_once_and_few_alone(client, node, alone, submit):
+    handles = completed(client, node, 300, submit=submit)
     assert [one.result() for one in handles] == [one.id.bytes for one in handles]
     assert node.count(c.QueryStatus) == 300
+    assert alone.call_count == read_ahead.STREAK_MIN
+
+
+async def test_awaited_results_are_fetched_ahead(node, alone):
+    async with taskq.AsyncClient(node.url) as client:
+        handles = complete(node, [await client.submit("q") for _ in range(40)])
+        assert [await handle for handle in handles] == [handle.id.bytes for handle in handles]
+    assert node.count(c.QueryStatus) == 40
+    assert alone.call_count == read_ahead.STREAK_MIN
+
+
+async def test_gathered_results_are_asked_for_once(node):
+    async with taskq.AsyncClient(node.url) as client:
+        handles = complete(node, await in_batch(client, 40))
+        assert await asyncio.gather(*handles) == [handle.id.bytes for handle in handles]
+    assert node.count(c.QueryStatus) == 40
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_the_handles_of_an_app_fetch_ahead(alone, is_awaited):
+    async def awaited(handles):
+        return [await handle for handle in handles]
+
+    with Broker() as broker, taskq.App(broker.url) as app:
+        double = app.task(name="double")(lambda number: 2 * number)
+        handles = [double.submit(number) for number in range(20)]
+        broker.run(app)
+        if is_awaited:
+            results = asyncio.run(awaited(handles))
+        else:
+            results = [handle.result() for handle in handles]
+    assert results == list(range(0, 40, 2))
     assert alone.call_count == read_ahead.STREAK_MIN
 
 
@@ -91,9 +140,8 @@ def test_a_result_is_kept_for_one_call_and_a_short_time(client, node, monkeypatc
         handles[6].result()
 
 
-def test_other_handles_never_miss_a_deletion(client, node):
-    handles = [client.submit("q") for _ in range(8)]
-    node.ended.update({one.id.bytes: TaskState.COMPLETED for one in handles})
+def test_handles_that_are_made_from_ids_never_miss_a_deletion(client, node):
+    handles = [client.task(handle.id) for handle in completed(client, node, 8)]
     for handle in handles[:5]:
         handle.result()
     node.tasks.clear()
@@ -101,8 +149,9 @@ def test_other_handles_never_miss_a_deletion(client, node):
         handles[5].result()
 
 
-def test_a_handle_keeps_no_other_alive(client, node):
-    first, second = completed(client, node, 2)
+@pytest.mark.parametrize("submit", [one_by_one, in_pipeline, in_batch])
+def test_neither_a_handle_nor_the_client_keeps_another_handle_alive(client, node, submit):
+    first, second = completed(client, node, 2, submit=submit)
     source = weakref.ref(second._source)
     del second
     gc.collect()
@@ -145,3 +194,13 @@ def test_handles_call_the_result_of_a_subclass_or_a_mock(client, node):
         mocked.assert_called_once_with(handle.id.bytes, timeout=3)
     stub = Mock()
     assert taskq.TaskHandle(stub, handle.id.bytes).result() is stub.result.return_value
+
+
+async def test_awaited_handles_call_the_result_of_a_subclass(node):
+    class Own(taskq.AsyncClient):
+        async def result(self, task_id, *, timeout=None):
+            return b"own " + await super().result(task_id, timeout=timeout)
+
+    async with Own(node.url) as client:
+        for handle in complete(node, await in_batch(client, 8)):
+            assert await handle == b"own " + handle.id.bytes
