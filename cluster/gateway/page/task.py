@@ -49,6 +49,7 @@ from taskq.workflows.shown.outline import (
     abridged,
     counts_text,
     outline,
+    step_count,
     value_text,
     with_retries,
 )
@@ -207,7 +208,8 @@ async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[
         values = await _latest_values(asker, workflow) if awaited_signals(wait_description) else {}
         timeline = await _timeline(asker, entries, params, values)
         graph = None if "page" in params else await _graph(asker, workflow, entries)
-        return timeline | {"graph": graph}
+        totals = {"step_count": step_count(entries), "as_of": details.wall_ms}
+        return {**timeline, **totals, "graph": graph}
 
     if summary.count <= READ_COUNT:
         shown = await build()
@@ -216,7 +218,7 @@ async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[
         # being used after its steps have been discarded.
         cache_key = view.task_id, summary.origin, summary.generation, view.state in FINAL_STATES
         shown = await asker.cached((*cache_key, params.get("page")), build)
-    metadata = {"step_count": summary.count, "size": summary.size, "hidden": summary.hidden}
+    metadata = {"size": summary.size, "hidden": summary.hidden}
     # The signal that the URL names comes first.
     signals = sorted(
         awaited_signals(wait_description), key=lambda name: name != params.get("signal")
@@ -314,6 +316,7 @@ def _row(entry: Entry, depth: int, index: int, values: dict[int, str]) -> dict[s
         "child": _child_of(entry),
         "task": step.child_name if step else "",
         "answer": entry.answer,
+        "attempts": entry.attempt_count,
         "step": entry.step_name,
         "is_step": entry.is_step,
         "is_moment": entry.is_moment,
@@ -380,6 +383,7 @@ async def _graph(asker: Asker, workflow: TaskSteps, entries: Sequence[Entry]) ->
                 "after": box.after,
                 "count": len(members),
                 "text": counts_text(members),
+                "attempts": 0 if members else box.entries[0].attempt_count,
                 "child": None if members else _child_of(box.entries[0]),
             }
         )

@@ -26,7 +26,15 @@ from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 from taskq.typed.codec import codec_of, may_be_whole
-from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline, with_retries
+from taskq.workflows.shown.outline import (
+    WAITING,
+    Entry,
+    Gap,
+    abridged,
+    outline,
+    step_count,
+    with_retries,
+)
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 from taskq.workflows.shown.undos import UNDO, entry_document
 
@@ -183,13 +191,13 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[RenderableType]:
     if status.waits is not None and status.waits.code == WaitCode.SUSPENDED:
         note = status.waits.note
     tree = _Tree(reader)
-    entries = reader.entries(task, status.submitted_at, note)
-    rows = list(tree.rows(with_retries(status, entries), indent="", count=_TOP_COUNT))
+    entries = with_retries(status, reader.entries(task, status.submitted_at, note))
+    rows = list(tree.rows(entries, indent="", count=_TOP_COUNT))
     if not rows:
         return []
     wait_reasons = _reasons(reader, [row.entry for row in rows])
     now = task.time or datetime.now().astimezone()
-    title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
+    title = f"Steps ({step_count(entries):,}; {size_text(task.size)})"
     cells = [_cells(row, wait_reasons, now) for row in rows]
     result_width, shows_id_column = _result_layout(cells)
     for row, row_cells in zip(rows, cells, strict=True):
@@ -199,6 +207,9 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[RenderableType]:
     ]
     if not shows_id_column:
         parts += map(Text, _dead_children(rows))
+    if task.count >= STEP_COUNT_MAX // 2:
+        text = f"With signals and timers, it stores {task.count:,} of at most {STEP_COUNT_MAX:,}."
+        parts.append(Text(text, style="dim"))
     if task.hidden:
         parts.append(Text("The values are hidden, as the arguments are.", style="dim"))
     if tree.is_abridged or not reader.is_complete:
@@ -270,6 +281,8 @@ def _cells(row: _Row, wait_reasons: dict[UUID | None, str], now: datetime) -> li
         child_name = entry.step.child_name
         if not entry.name.startswith(child_name):
             text = f"{child_name}: {text}" if text else child_name
+    if entry.attempt_count > 1:
+        text = f"({entry.attempt_count:,} attempts) {text}".rstrip()
     took = ""
     # An instant event (`is_moment`), such as a signal, has no duration. Neither has a step in the
     # state "unfinished", which means that the workflow ended while the step was waiting.

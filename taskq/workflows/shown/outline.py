@@ -2,6 +2,7 @@
 
 The list of rows is the *outline*, and each row is an *entry*. An entry may combine several steps:
 
+- A step is shown together with the timers of its retries.
 - A wait is shown together with its timeout, and with the signal that has ended it.
 - A `gather` has its children as its parts.
 - A signal that a loop has read is shown together with its answer.
@@ -12,8 +13,8 @@ Long outlines can be abridged to the entries that need attention.
 
 import json
 import re
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -26,6 +27,7 @@ from taskq.messages import sealed
 from taskq.messages.steps import SEPARATOR
 from taskq.messages.undos import serial_of
 from taskq.results import FINAL_STATES, TaskState
+from taskq.text.error_text import last_line, split_step_failed
 from taskq.text.step_text import failed_step, step_origin
 from taskq.text.wait_notes import signal_waits
 from taskq.typed.codec import codec_of, may_be_whole
@@ -56,6 +58,7 @@ from taskq.workflows.shown.undos import UNDO, UNDO_KINDS, UndoRow, is_undo_child
 # The states of entries.
 COMPLETED = "completed"
 WAITING = "waiting"
+RETRYING = "retrying"
 TIMED_OUT = "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
 _UNREAD = "unread"
@@ -68,8 +71,12 @@ SLEEP = "sleep"
 ASK = "ask"
 # Matches the name of a step that reads or answers a signal, and captures the signal's number.
 _SIGNAL_STEP = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
-# Matches the name of the timer of a signal loop or of an ask.
-_WAIT_TIMER = re.compile(rf"{SEPARATOR}\((?:after \d+|answer)\)(?: \d+)?$")
+# Matches the name of a wait or timer of a signal loop, or of the timer of an ask.
+_WAIT_TIMER = re.compile(rf"{SEPARATOR}\((?:after \d+|answer|loop)\)(?: \d+)?$")
+# Matches the name of a step that holds a piece of an agent's large value (`pydantic_ai/steps.py`).
+_VALUE_PIECE = re.compile(r", part \d+ [0-9a-f]{8}$")
+# The suffix of the place at which a commit has raised the cancellation.
+_COMMIT_PLACE = note_of("", "commit")
 # Besides the step that sends its signal, an ask stores the signal's key, and a timer that the
 # answer ends. The names of those two steps have these suffixes.
 _ASK_KEY = note_of("", "key")
@@ -105,6 +112,8 @@ class Entry:
     parts: list[Entry] = field(default_factory=list)
     # For a signal, the workflow's answer, or the reason why there is none.
     answer: str = ""
+    # For a step, how often its function is known to have been called. Otherwise 0.
+    attempt_count: int = 0
 
     @property
     def is_step(self) -> bool:
@@ -112,9 +121,10 @@ class Entry:
         return self.kind not in (SIGNAL, CANCEL, UNDO) and self.step is not None
 
     @property
-    def is_from_undo_log(self) -> bool:
-        """Whether the entry is a commit, a rollback, or a compensation task yet to start."""
-        return self.kind in UNDO_KINDS and self.step is None
+    def is_work(self) -> bool:
+        """Whether the entry is a step, a child or a wait, and not an event or a pending undo."""
+        is_from_undo_log = self.kind in UNDO_KINDS and self.step is None
+        return not (self.is_moment or is_from_undo_log)
 
     @property
     def is_moment(self) -> bool:
@@ -124,9 +134,8 @@ class Entry:
     @property
     def step_name(self) -> str:
         """The step name by which a redrive or a stored cancellation refers to this entry."""
-        if self.step and _WAIT_TIMER.search(self.step.name):
-            return self.step.name
-        return self.name
+        stored_name = self.step.name.removesuffix(TIMEOUT) if self.step else ""
+        return stored_name if _WAIT_TIMER.search(stored_name) else self.name
 
 
 class Gap(NamedTuple):
@@ -161,34 +170,35 @@ def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> l
 
 
 def with_retries(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
-    """Returns the entries, with a "retrying" entry added for each step that is being retried.
+    """Returns the entries, completed by what only the errors of the task's attempts tell.
 
-    Such a step is not stored yet, but the errors of the task's attempts name it. Its new entry
-    replaces the entry for its current backoff.
+    A step without retry options of its own is retried by retrying the whole task. That stores no
+    timer, so such a step has no entry until it ends.
     """
-    if status.finished:
-        return list(entries)
-    failed = [(failed_step(attempt.error), attempt) for attempt in status.attempts if attempt.error]
-    # A step with its own retries has backoff timers.
-    names = [entry.name for entry in entries if entry.kind == BACKOFF]
-    # Any other step is retried by retrying the whole task. Storing a result resets
-    # `status.retries`, so a count above 0 means that the last failed step has not succeeded yet.
-    if failed and status.retries:
-        last_failed, _ = failed[-1]
-        if last_failed:
-            names.append(last_failed)
-    ended = {entry.name for entry in entries if entry.kind == STEP}
-    made = _next_number(entries)
-    retrying = []
-    for name in dict.fromkeys(names):
-        attempts = [attempt for step, attempt in failed if step == name]
-        if attempts and name not in ended:
-            text = first_line(attempts[-1].error).removesuffix(f" {step_origin(name)}")
-            began = attempts[0].ended_at
-            retrying.append(Entry(name, STEP, "retrying", made, began=began, text=text))
-    replaced = {(entry.name, BACKOFF, WAITING) for entry in retrying}
-    kept = [entry for entry in entries if (entry.name, entry.kind, entry.state) not in replaced]
-    return kept + retrying
+    entries = list(entries)
+    steps = {entry.name: entry for entry in entries if entry.kind == STEP}
+    failed = [attempt for attempt in status.attempts if attempt.error]
+    # Storing a result resets `status.retries`. So a count above 0 means that the last failed step
+    # has not succeeded yet.
+    if failed and status.retries and not status.finished:
+        name = failed_step(failed[-1].error)
+        if name and name not in steps:
+            first = next(attempt for attempt in failed if failed_step(attempt.error) == name)
+            steps[name] = Entry(name, STEP, RETRYING, _next_number(entries), began=first.ended_at)
+            entries.append(steps[name])
+    # A step's final error ends an attempt as StepFailed. The last one belongs to the stored result.
+    earlier = failed[:-1] if status.state is TaskState.DEAD else failed
+    final_errors = Counter(split_step_failed(last_line(attempt.error))[1] for attempt in earlier)
+    errors: dict[str, list[str]] = defaultdict(list)
+    for attempt in failed:
+        errors[failed_step(attempt.error)].append(attempt.error)
+    for name, entry in steps.items():
+        has_result = entry.step is not None and entry.step.kind in (STEP, UNTYPED_STEP)
+        count = len(errors[name]) + final_errors[repr(name)] + has_result
+        entry.attempt_count = max(entry.attempt_count, count)
+        if errors[name] and not has_result:
+            entry.text = first_line(errors[name][-1]).removesuffix(f" {step_origin(name)}")
+    return entries
 
 
 def _next_number(entries: Sequence[Entry]) -> int:
@@ -202,6 +212,8 @@ class _Outline:
         self.entries: list[Entry] = []
         self._by_name: dict[str, Entry] = {}
         self._signals: dict[str, Entry] = {}
+        # The latest retry timer of each step whose result has not been seen yet.
+        self._retry_timers: dict[str, StepStatus] = {}
         # The entry that shows each signal, by the signal's number.
         self._by_number: dict[int, Entry] = {}
         # The numbers of the signals that the cluster reports as unread.
@@ -212,6 +224,7 @@ class _Outline:
         # When the task last did something.
         self._last_active_at = submitted_at
         log_rows = undo_rows(task)
+        stored_names = {step.name for step in task.steps}
         for step in task.steps:
             if serial_of(step.kind, step.name):  # The step is an entry of the undo log.
                 if step.name in log_rows:
@@ -220,14 +233,14 @@ class _Outline:
             # When a step's error kills the task, the step is marked as dropped so that a redrive
             # repeats it. Show such a step only while the task is dead.
             is_stale = step.dropped and task.state != TaskState.DEAD
-            if _is_internal(step) or is_stale:
+            if _is_internal(step, stored_names) or is_stale:
                 continue
             if not self._merge(step):
                 self._add(step)
         for entry in self.entries:
             if entry.parts:
                 _sum_up(entry)
-            elif entry.state == WAITING and task.state in FINAL_STATES:
+            elif entry.state in (WAITING, RETRYING) and task.state in FINAL_STATES:
                 entry.state = "unfinished"
             elif entry.state == _UNREAD and not self._knows_winners:
                 # A wait whose winner is unknown may have read this signal. So show the signal as
@@ -242,16 +255,23 @@ class _Outline:
         """
         if step.kind in (WAIT, ANSWER):
             return self._merge_into_signal(step)
+        if step.kind == TIMER and (retry := RETRY_TIMER.search(step.name)):
+            self._add_retry(step.name[: retry.start()], step, is_first=retry[1] == "1")
+            return True
         if step.kind == TIMER and not step.name.endswith(_ASK_TIMER):
             # Ignore the timeout timer of a signal loop once that timer has ended.
             return bool(step.outcome and _WAIT_TIMER.search(step.name))
         if step.kind != STEP:
             return False
+        if self._merge_into_signal(step):
+            return True
         # The step that sends an ask is merged into the entry of the ask's timer. The step with the
         # ask's key is ignored.
         ask = self._by_name.get(step.name + _ASK_TIMER)
         if ask is None:
             return step.name.endswith(_ASK_KEY)
+        if self._retry_timers.pop(step.name, None):
+            self._by_name[step.name].state = _MERGED
         if step.outcome != OK:  # The ask's signal was refused.
             ask.state = "failed"
             ask.text = _entry(step).text
@@ -259,8 +279,23 @@ class _Outline:
             ask.ended = step.ended_at
         return True
 
+    def _add_retry(self, name: str, timer: StepStatus, *, is_first: bool) -> None:
+        """Counts the failed attempt of the step `name` that has started a timer."""
+        if name not in self._retry_timers:
+            self._append(Entry(name, STEP, RETRYING, timer.made, began=timer.made_at))
+        elif is_first:  # The step has failed for good once more, and was then redriven.
+            self._by_name[name].attempt_count += 1
+        self._retry_timers[name] = timer
+        entry = self._by_name[name]
+        entry.attempt_count += 1
+        entry.step = timer
+        entry.due = None if timer.outcome else timer.due_at
+
     def _merge_into_signal(self, step: StepStatus) -> bool:
-        """Updates the signal that a step has read or answered. Returns whether there is one."""
+        """Updates the signal that a step has read, answered or marked as invalid.
+
+        Returns whether there is such a signal.
+        """
         match = _SIGNAL_STEP.search(step.name)
         signal = self._by_number.get(int(match[1])) if match else None
         if signal is None:
@@ -272,9 +307,13 @@ class _Outline:
             elif signal.number not in self._unread:  # An unread signal keeps its state.
                 signal.state = _NOT_ANSWERED
             signal.answer = first_line(step.error) or value_text(step)
+        elif step.kind == STEP:
+            signal.state = "invalid"
+            signal.answer = first_line(step.error)
         else:
             # Move the signal to where it was read, next to the steps that it has caused.
-            read = replace(signal, state="read", began=step.ended_at, ended=step.ended_at)
+            read_at = step.ended_at
+            read = replace(signal, state="read", began=read_at, ended=read_at, answer="")
             self._by_number[signal.number] = read
             signal.state = _MERGED
             self._append(read)
@@ -290,13 +329,15 @@ class _Outline:
         if step.kind == SIGNAL:
             self._signals[step.name] = entry
             self._by_number[step.number] = entry
-        elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
+        elif step.kind == CANCEL_POINT and owner and owner.state in (WAITING, RETRYING):
             # This step records that the workflow's cancellation was raised while `owner` waited.
             owner.state = "cancelled"
             owner.number = step.number
             owner.ended = step.ended_at
         if step.kind in (WAIT, FIRST):
             entry = self._finish_wait(entry, step)
+        elif entry.kind == STEP and self._retry_timers.pop(entry.name, None):
+            entry = self._finish_retries(entry)
         else:
             self._append(entry)
         self._last_active_at = _last_activity(entry) or self._last_active_at
@@ -305,6 +346,18 @@ class _Outline:
         self.entries.append(entry)
         if entry.kind not in (SIGNAL, CANCEL):
             self._by_name[entry.step_name] = entry
+
+    def _finish_retries(self, result: Entry) -> Entry:
+        """Gives the entry of a retried step its result, and returns that entry."""
+        entry = self._by_name[result.name]
+        entry.attempt_count += result.attempt_count
+        entry.state = result.state
+        entry.text = result.text
+        entry.step = result.step
+        entry.number = result.number
+        entry.ended = result.ended
+        entry.due = None
+        return entry
 
     def _finish_wait(self, new: Entry, step: StepStatus) -> Entry:
         """Returns the entry for a finished wait. Reuses the entry of its timeout, if any."""
@@ -346,12 +399,14 @@ def is_bookkeeping(step: StepStatus) -> bool:
     return step.name.endswith(_ASK_KEY) or _SIGNAL_STEP.search(step.name) is not None
 
 
-def _is_internal(step: StepStatus) -> bool:
+def _is_internal(step: StepStatus, stored_names: Container[str]) -> bool:
     """Returns whether a step is bookkeeping that is never shown."""
     if step.kind == TIMER:
         # The timer for "retry 0" only marks that a step has begun.
         retry = RETRY_TIMER.search(step.name)
         return retry is not None and retry[1] == "0"
+    if step.kind == STEP and (piece := _VALUE_PIECE.search(step.name)):
+        return step.name[: piece.start()] in stored_names
     return step.kind in (OUTLINE_KIND, NOTE, BACKOFF)
 
 
@@ -382,7 +437,6 @@ def _entry(step: StepStatus) -> Entry:
     state = _state_of(step)
     error_text = ": ".join(filter(None, (step.error_type, first_line(step.error))))
     text = error_text or value_text(step)
-    retry = RETRY_TIMER.search(name) if kind == TIMER else None
     if kind == CHILD:
         state = _state_of_child(step, state)
         if is_undo_child(step):
@@ -393,10 +447,6 @@ def _entry(step: StepStatus) -> Entry:
         kind = WAIT
         if state == COMPLETED:
             state = TIMED_OUT
-    elif retry:
-        name = name[: retry.start()]
-        kind = BACKOFF
-        text = f"before retry {retry[1]}"
     elif kind == TIMER:
         kind = WAIT if _WAIT_TIMER.search(name) else SLEEP
     elif kind == CLOSE:
@@ -407,7 +457,7 @@ def _entry(step: StepStatus) -> Entry:
         name = name.partition(SEPARATOR)[0]
         state = _UNREAD
     elif kind == CANCEL_POINT:
-        name = name.rpartition(SEPARATOR)[0]
+        name = name.rpartition(SEPARATOR)[0].removesuffix(_COMMIT_PLACE).removesuffix(TIMEOUT)
         kind = CANCEL
         state = "raised"
         text = "CancelRequested"
@@ -437,6 +487,7 @@ def _entry_with(step: StepStatus, name: str, kind: str, state: str, text: str) -
         text=text,
         due=step.due_at,
         step=step,
+        attempt_count=1 if step.kind in (STEP, UNTYPED_STEP) else 0,
     )
 
 
@@ -502,6 +553,11 @@ def overall_state(entries: Iterable[Entry]) -> str:
     return COMPLETED
 
 
+def step_count(entries: Iterable[Entry]) -> int:
+    """Returns how many steps the workflow's code has reached. A `gather` counts as its children."""
+    return sum(len(entry.parts) or 1 for entry in entries if entry.made and entry.is_work)
+
+
 def counts_text(entries: Iterable[Entry]) -> str:
     """Returns the count of each state, failures first, such as "2 dead, 998 completed"."""
     counts = Counter(entry.state for entry in entries).most_common()
@@ -540,7 +596,7 @@ def abridged(entries: Sequence[Entry], count: int) -> list[Entry | Gap]:
         return list(entries)
     indices = range(len(entries))
     failed = [index for index in indices if entries[index].state in FAILURES]
-    running = [index for index in indices if entries[index].state in ("leased", "retrying")]
+    running = [index for index in indices if entries[index].state in ("leased", RETRYING)]
     begun = [index for index in indices if entries[index].made]
     still_open = [index for index in begun if not entries[index].number]
     # Each of four groups gets up to a quarter of the rows. The last entries fill the rest.

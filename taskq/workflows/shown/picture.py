@@ -113,7 +113,7 @@ def of_plan(plan: Plan, entries: Sequence[Entry]) -> Picture:
 
 def of_order(entries: Sequence[Entry]) -> Picture:
     """Returns the picture of a workflow without a plan, from the order of its steps."""
-    parts = [entry for entry in entries if not (entry.is_moment or entry.is_from_undo_log)]
+    parts = [entry for entry in entries if entry.is_work]
     picture = _picture(parts, [_label(part) for part in parts], _stages_by_order(parts))
     _connect_by_order(picture.boxes)
     return picture

@@ -113,7 +113,8 @@ function columnList(slots, boxes) {
 function slotItem({ box }, boxes) {
   if (!box) return h("li", { "aria-hidden": "true" });
   const name = own(box.name);
-  const status = box.count ? labelStates(box.text) : stateLabel(box.state);
+  const attempts = box.attempts > 1 ? `, ${formatCount(box.attempts)} attempts` : "";
+  const status = box.count ? labelStates(box.text) : stateLabel(box.state) + attempts;
   const sourceNames = box.after.map((index) => own(boxes[index].name));
   const properties = {
     class: `node ${stepClass(box.state)}`,

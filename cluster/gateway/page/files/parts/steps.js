@@ -23,10 +23,14 @@ const SELF_DESCRIBING_KINDS = ["undo", "commit", "rollback"];
 // These rows do no work themselves, so their bars are thin.
 const WAITING_KINDS = ["sleep", "wait", "first", "ask", "commit", "rollback"];
 const KINDS_WITH_TIMEOUT = ["wait", "ask"];
+const ANSWER_LABELS = { answered: "Answer: ", invalid: "Not read: " };
 
 export function stepTimeline(page, task, workflow) {
   const { rows, pages } = workflow;
-  const end = ENDED_STATES.includes(task.state) ? task.ended : page.data.now;
+  const hasEnded = ENDED_STATES.includes(task.state);
+  const end = hasEnded ? task.ended : workflow.as_of;
+  // The node reads the steps of a long workflow less often than the rest of the task.
+  const isCached = !hasEnded && workflow.as_of < page.data.now;
   const totals = [
     formatDuration(end - task.submitted),
     countInDigits(workflow.step_count, "step"),
@@ -40,6 +44,7 @@ export function stepTimeline(page, task, workflow) {
       {},
       "Timeline",
       h("span", {}, totals.join(", ")),
+      isCached && h("span", {}, "As of ", timeElement(workflow.as_of, page.data.now)),
       pages.page && link(taskUrl(task.id), "Summary"),
     ),
     rows.length > 0 ? stepTable(page, task, rows, end) : emptyNote("No step has been stored yet."),
@@ -150,12 +155,13 @@ function stepRow(page, task, row, axis, hasButtons) {
 // Draws the name, the kind and the outcome of a step.
 function stepSummary(row, now) {
   const name = shorten(row.name);
-  const answerLabel = row.state === "answered" ? "Answer: " : "No answer: ";
+  const answerLabel = ANSWER_LABELS[row.state] ?? "No answer: ";
   return [
     row.child ? link(taskUrl(row.child), name) : name,
     " ",
     kindLabel(row),
     statusLine(row, now),
+    row.state === "retrying" && row.due > now && nextAttemptLine(row, now),
     row.answer && h("small", { key: "answer", class: "clamp" }, answerLabel, own(row.answer)),
     row.value && foldedText("value", "Value", row.value),
     row.error && foldedText("error", "Traceback", row.error),
@@ -165,7 +171,17 @@ function stepSummary(row, now) {
 function kindLabel(row) {
   if (SELF_DESCRIBING_KINDS.includes(row.kind)) return null;
   const showsTaskName = row.task && row.task !== row.name;
-  return h("span", { class: "soft kind" }, row.kind, showsTaskName && [" ", shorten(row.task, 40)]);
+  return h(
+    "span",
+    { class: "soft kind" },
+    row.kind,
+    showsTaskName && [" ", shorten(row.task, 40)],
+    row.attempts > 1 && `, ${formatCount(row.attempts)} attempts`,
+  );
+}
+
+function nextAttemptLine(row, now) {
+  return h("small", { key: "next" }, "next attempt at ", timeElement(row.due, now));
 }
 
 // Draws the line below a step's name: when it is due, why it waits, or how it ended.
