@@ -24,7 +24,7 @@ def asker_of(client: AsyncClient) -> Asker:
     return Asker(Channel(client), Caller(None, "192.0.2.7:1"), AnswerCache())  # type: ignore[arg-type]
 
 
-async def view(client: AsyncClient, name: str, **query: str) -> dict[str, Any]:
+async def view(client: AsyncClient, name: str, /, **query: str) -> dict[str, Any]:
     """Returns the data that the browser receives for a view. `query` has its parameters."""
     asker = asker_of(client)
     surveyed = await survey(asker)

@@ -38,6 +38,11 @@ export function navigate(url) {
   location.hash = url;
 }
 
+// Goes to an address without adding an entry to the history.
+export function replaceAddress(url) {
+  location.replace(url);
+}
+
 // Parses the current address into the first part of its path, the rest of the path, and its query.
 export function currentAddress() {
   const parts = location.hash.match(FRAGMENT).groups;

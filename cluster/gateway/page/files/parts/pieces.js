@@ -98,7 +98,11 @@ export function numberedPager({ page: number, last_page: lastNumber }, pageUrl) 
 export function findField(page, path, label) {
   const onchange = (event) => {
     const find = event.target.value.trim();
-    navigate(viewUrl(path, { ...page.query, page: "", find }));
+    navigate(viewUrl(path, { ...page.query, page: "", after: "", find }));
+  };
+  // The field's own clear button and the Escape key cause an input without a type, and no change.
+  const oninput = (event) => {
+    if (!event.inputType && !event.target.value) onchange(event);
   };
   return h("input", {
     key: "find",
@@ -108,7 +112,24 @@ export function findField(page, path, label) {
     placeholder: "Filter by name",
     value: page.query.find ?? "",
     onchange,
+    oninput,
   });
+}
+
+// Draws the tabs for a view's parameter `paused`. `countText` says how many rows are paused.
+export function pausedTabs(page, path, countText) {
+  const tab = (paused, label) => {
+    const href = viewUrl(path, { ...page.query, page: "", paused });
+    const isCurrent = Boolean(page.query.paused) === Boolean(paused);
+    return h("a", { href, "aria-current": isCurrent && "true" }, label);
+  };
+  const tabs = [tab("", "all"), tab("1", `paused ${countText}`)];
+  return h("nav", { key: "tabs", class: "tabs", "aria-label": "Rows to show" }, tabs);
+}
+
+// Draws a link in the shape of a small box.
+export function chipLink(href, ...content) {
+  return h("a", { class: "chip", href }, h("span", {}, content));
 }
 
 // Explains a page without rows. `emptyListText` is true only if the list has no other page.

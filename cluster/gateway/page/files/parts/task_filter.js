@@ -1,6 +1,6 @@
 // The filter of the task list, which is kept in the address, and the form that edits it.
 
-import { isGiven, navigate, viewUrl } from "./address.js";
+import { isGiven, navigate, replaceAddress, viewUrl } from "./address.js";
 import { h } from "./dom.js";
 import { button, link } from "./pieces.js";
 import {
@@ -25,6 +25,9 @@ const CONDITIONS = [
   "text",
   "waits_for",
 ];
+
+// The address that the last choice of a state led to, for as long as that field has the focus.
+let chosenStateUrl = null;
 
 // Returns the conditions in the page's address.
 export function currentFilter({ query }) {
@@ -67,7 +70,7 @@ export function filterForm(page) {
   return h("section", { key: "filter" }, form);
 }
 
-function changedFilterUrl(filter, changes) {
+export function changedFilterUrl(filter, changes) {
   return viewUrl("tasks", { ...filter, ...changes });
 }
 
@@ -75,14 +78,25 @@ function stateField(filter) {
   const options = Object.entries(STATE_LABELS).map(([state, label]) =>
     h("option", { value: state }, capitalize(label)),
   );
-  const onchange = (event) => event.target.form.requestSubmit();
+  const onchange = (event) => event.target.form.reportValidity() && applyState(filter);
+  const onblur = () => {
+    chosenStateUrl = null;
+  };
   const select = h(
     "select",
-    { name: "state", value: filter.state ?? "", onchange },
+    { name: "state", value: filter.state ?? "", onchange, onblur },
     h("option", { value: "" }, "Any"),
     options,
   );
   return h("label", {}, "State", select);
+}
+
+// Each arrow key changes the state, so a series of changes makes only one entry in the history.
+function applyState(filter) {
+  const url = changedFilterUrl(filter, typedConditions(filter));
+  if (location.hash === chosenStateUrl) replaceAddress(url);
+  else navigate(url);
+  chosenStateUrl = url;
 }
 
 // Draws a text field. A narrow screen hides the empty fields, except the tag, until the user asks.

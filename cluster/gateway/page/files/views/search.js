@@ -1,9 +1,9 @@
 // The results of the search box. Tags, ids and names are looked up at once, while arguments and
-// errors are searched page by page.
+// errors are searched page by page. If nothing has the whole text, its likeliest word is searched.
 
-import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
+import { queueUrl, replaceAddress, taskUrl, viewUrl } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
-import { emptyNote, link, note } from "../parts/pieces.js";
+import { chipLink, emptyNote, link, note } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
 import { atLeast, capitalize, formatCount, shorten } from "../parts/words.js";
@@ -14,28 +14,45 @@ const PAGE_COUNT_AFTER_MATCH = 3;
 export const searchView = {
   tab: "tasks",
   title: (page) => (page.query.q ? `Search for “${own(page.query.q)}”` : "Search"),
-  open: () => ({ textSearch: null }),
-  close: (page) => page.local.textSearch?.stop(),
+  open: () => ({ textSearch: null, wordSearch: null }),
+  close: stopSearches,
   refresh,
   changed(page) {
-    page.local.textSearch?.stop();
+    stopSearches(page);
     page.local.textSearch = null;
+    page.local.wordSearch = null;
   },
   draw,
 };
+
+function stopSearches({ local }) {
+  local.textSearch?.stop();
+  local.wordSearch?.stop();
+}
 
 // Goes to the task if the text is a whole id. Otherwise, starts to search arguments and errors.
 function refresh(page) {
   const { local, data } = page;
   if (data.task) {
-    location.replace(taskUrl(data.task));
+    replaceAddress(taskUrl(data.task));
     return;
   }
   const text = page.query.q;
   if (local.textSearch || !text) return;
   const hasMatches = data.tagged.length > 0 || data.ids.tasks.length > 0;
-  local.textSearch = new Scan("tasks", { text }, page.draw);
+  local.textSearch = new Scan("tasks", { text }, () => {
+    if (!hasMatches) searchWordInstead(page, local, data.words[0]);
+    page.draw();
+  });
   local.textSearch.run(hasMatches ? PAGE_COUNT_AFTER_MATCH : Infinity);
+}
+
+// Starts to search for one word, once the search for the whole text has ended without a match.
+function searchWordInstead(page, local, word) {
+  const { isComplete, tasks } = local.textSearch;
+  if (!word || local.wordSearch || !isComplete || tasks.length > 0) return;
+  local.wordSearch = new Scan("tasks", { text: word }, page.draw);
+  local.wordSearch.run();
 }
 
 function draw(page) {
@@ -43,13 +60,16 @@ function draw(page) {
   if (!text) {
     return h("section", {}, emptyNote("Type a tag, a task id or any text into the search box."));
   }
-  const { tagged, ids } = page.data;
+  const { tagged, ids, words } = page.data;
+  const { textSearch, wordSearch } = page.local;
   return [
     tagged.map((matches) => tagSection(page, matches)),
     ids.tasks.length > 0 && idSection(page, ids, text),
     tagged.length === 0 && noTagSection(text),
     queuesAndNamesSection(page.data, text),
-    page.local.textSearch && textSection(page, text),
+    textSearch && textSection(page, textSearch),
+    wordSearch && textSection(page, wordSearch),
+    words.length > 0 && wordLinks(words),
   ];
 }
 
@@ -97,11 +117,11 @@ function idSection(page, matches, text) {
   );
 }
 
-function queuesAndNamesSection({ queues, queue_count: queueCount, name: isTaskName }, text) {
-  if (queues.length === 0 && !isTaskName) return null;
+function queuesAndNamesSection({ queues, queue_count: queueCount, names }, text) {
+  if (queues.length === 0 && names.length === 0) return null;
   const chips = [
-    isTaskName && chip(viewUrl("tasks", { name: text }), `Tasks of ${own(text)}`),
-    queues.map((queue) => chip(queueUrl(queue), "Queue ", shorten(queue))),
+    names.map((name) => chipLink(viewUrl("tasks", { name }), "Tasks of ", shorten(name))),
+    queues.map((queue) => chipLink(queueUrl(queue), "Queue ", shorten(queue))),
     queueCount > queues.length &&
       link(viewUrl("queues", { find: text }), `All ${formatCount(queueCount)} matching queues`),
   ];
@@ -113,22 +133,23 @@ function queuesAndNamesSection({ queues, queue_count: queueCount, name: isTaskNa
   );
 }
 
-function chip(href, ...content) {
-  return h("a", { class: "chip", href }, h("span", {}, content));
+function wordLinks(words) {
+  const links = words.map((word) => chipLink(viewUrl("search", { q: word }), shorten(word)));
+  return h("p", { key: "words", class: "chips" }, "Search for a part:", links);
 }
 
 // Draws the tasks that contain the text, except those that an earlier section shows.
-function textSection(page, text) {
-  const search = page.local.textSearch;
+function textSection(page, search) {
+  const { text } = search.filter;
   const { tagged, ids } = page.data;
   const shownTasks = [...tagged, ids].flatMap((matches) => matches.tasks);
   const shownIds = new Set(shownTasks.map((task) => task.id));
   const tasks = search.tasks.filter((task) => !shownIds.has(task.id));
   const noun = shownTasks.length > 0 ? "other task" : "task";
-  const title = capitalize(`${noun}s with this text`);
+  const title = capitalize(`${noun}s with the text “${own(text)}”`);
   return h(
     "section",
-    { key: "text" },
+    { key: `text ${text}` },
     matchesHeading(title, { tasks, complete: search.isComplete }, { text }),
     scanStatus(search),
     tasks.length > 0 ? taskTable(page, tasks) : noTextMatchNote(search, noun, text),

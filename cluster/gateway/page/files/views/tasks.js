@@ -8,6 +8,7 @@ import { ACTIONS, applicableStates, confirmForFilter, confirmForTasks } from "..
 import { h } from "../parts/dom.js";
 import { button, cursorPager, emptyNote } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
+import { loadSuggestions, suggestionLinks } from "../parts/suggestions.js";
 import {
   currentFilter,
   filterForm,
@@ -30,6 +31,7 @@ export const tasksView = {
     search: null, // the Scan whose tasks are shown
     nextSearch: null, // the Scan that will replace it, until its first page arrives
     counter: null, // the Scan that counts all matching tasks
+    suggestions: null, // other values for the conditions, if no task matches
     selectedIds: new Set(),
     isPaused: false, // whether the user has pressed "Hold"
     showsAllFields: false, // whether the user has pressed "More filters"
@@ -93,6 +95,7 @@ async function reload(page, isStillWanted = () => true) {
   replaceSearch(local, search);
   page.draw();
   if (search.error) return;
+  if (search.tasks.length === 0) loadSuggestions(page);
   if (!search.isFinished) search.run();
   if (!showsAllMatches(page)) recount(page);
 }
@@ -137,6 +140,7 @@ function draw(page) {
     scanStatus(search),
     hasTasks && taskTable(page, search.tasks, toolbar ? selectedIds : null),
     !hasTasks && search.isComplete && emptyNote(noTasksText(page)),
+    !hasTasks && suggestionLinks(page),
     cursorPager(page, nextCursor, urlAfter, "Older"),
   );
 }
