@@ -34,6 +34,7 @@ from taskq.limits import MIB
 
 # A login lasts for a long working day. After that, the user must enter the key again.
 LIFE_SECS = 12 * 3600
+_COOKIE_PREFIX = "taskq-"
 # The memory to reserve while a view or a search is built from the node's many replies.
 VIEW_SIZE = 8 * MIB
 
@@ -64,11 +65,12 @@ class Logins:
     async def admit(self, request: Request) -> Caller:
         """Returns the logged-in user, after checking the key and reserving memory for the response.
 
-        Passes on the errors of `caller`, `Body.admit` and `Reservation.wait`.
+        Passes on the errors of `caller`, `Body.admit`, `check_role` and `Reservation.wait`.
         """
         caller = self.caller(request)
         body = body_of(request)
-        await body.admit(caller)
+        rights = await body.admit(caller)
+        check_role(rights.role)
         if request.method != "POST":  # a view or a search, rather than an action
             await body.answer.reservation.wait(VIEW_SIZE, ROOM_WAIT_SECS)
         return caller
@@ -87,8 +89,18 @@ class Logins:
                 key = _cipher(secret).decrypt(request.cookies[name], ttl=LIFE_SECS).decode()
                 return caller._replace(key=key)
         if caller.key is None:
-            raise Problem(401, ErrorCode.UNAUTHENTICATED, "log in with an API key")
+            raise Problem(401, ErrorCode.UNAUTHENTICATED, self._no_login_text(request))
         return caller
+
+    def _no_login_text(self, request: Request) -> str:
+        """Explains why a request has no valid login."""
+        has_login_cookie = any(name.startswith(_COOKIE_PREFIX) for name in request.cookies)
+        if has_login_cookie and not self._cookies(request):
+            return (
+                "this node does not know the key of your last login. The key was revoked, or"
+                " belongs to another cluster"
+            )
+        return f"log in with an API key. A login lasts {LIFE_SECS // 3600} hours"
 
     def begin(self, request: Request, response: Response, key: str) -> None:
         """Adds the login cookie for `key` to a response, and deletes any other login cookie."""
@@ -119,8 +131,18 @@ class Logins:
         }
 
 
+def check_role(role: str) -> None:
+    """Raises Problem if a key of this role cannot use the web UI.
+
+    The status is 401, so that the browser asks for another key.
+    """
+    if role == "worker":
+        text = "this key is for workers. Log in with a viewer, producer or admin key"
+        raise Problem(401, ErrorCode.UNAUTHENTICATED, text)
+
+
 def _cookie_name(secret: bytes) -> str:
-    return f"taskq-{secret[:6].hex()}"
+    return f"{_COOKIE_PREFIX}{secret[:6].hex()}"
 
 
 def _cipher(secret: bytes) -> Fernet:

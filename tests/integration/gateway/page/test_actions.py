@@ -151,7 +151,7 @@ def test_a_key_sees_and_does_what_it_may(browser: Browser, office: Office) -> No
         log_in(page, "wrong")
         page.get_by_text("the API key is not known to this node").wait_for()
         log_in(page, "hand")
-        page.get_by_text("GetCluster needs the role producer").wait_for()
+        page.get_by_text("This key is for workers.").wait_for()
         log_in(page, "mailer")
         page.get_by_role("link", name="mail", exact=True).wait_for()
         assert page.get_by_text("secret").count() == 0
