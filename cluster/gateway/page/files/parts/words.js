@@ -18,6 +18,7 @@ const DAY_MS = 86_400_000;
 
 const TIME_WITH_SECONDS = timeFormat({ second: "2-digit" });
 const TIME_WITH_DAY = timeFormat({ day: "numeric", month: "short" });
+const TIME_WITH_DAY_AND_SECONDS = timeFormat({ day: "numeric", month: "short", second: "2-digit" });
 const TIME_WITH_YEAR = timeFormat({ day: "numeric", month: "short", year: "numeric" });
 
 const PYTHON_STRING = /'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"/g;
@@ -175,16 +176,35 @@ export function barWidth(ms) {
   return Math.max(1, width);
 }
 
-// Draws a time in the user's time zone. The further it is from the cluster's time `now`, the more
-// of its date is shown.
+// Draws a time in the user's time zone. It has a date unless it is on the same day as the cluster's
+// time `now`.
 export function timeElement(ms, now) {
   if (!ms) return "–";
+  return drawTime(ms, isSameDay(ms, now) ? TIME_WITH_SECONDS : formatWithDate(ms, now));
+}
+
+// Draws times that follow each other. The first time of each day has a date.
+export function timeSeries(times, now) {
+  return times.map((ms, index) => {
+    const continuesDay = index > 0 && isSameDay(ms, times[index - 1]);
+    return drawTime(ms, continuesDay ? TIME_WITH_SECONDS : formatWithDate(ms, now));
+  });
+}
+
+function drawTime(ms, format) {
   const date = new Date(ms);
-  const distanceDays = Math.abs(now - ms) / DAY_MS;
-  let format = TIME_WITH_YEAR;
-  if (distanceDays < 0.5) format = TIME_WITH_SECONDS;
-  else if (distanceDays < 180) format = TIME_WITH_DAY;
   return h("time", { datetime: date.toISOString(), title: date.toString() }, format.format(date));
+}
+
+// Returns the format for a time with its date. The further it is from `now`, the coarser it is.
+function formatWithDate(ms, now) {
+  const distanceDays = Math.abs(now - ms) / DAY_MS;
+  if (distanceDays < 0.5) return TIME_WITH_DAY_AND_SECONDS;
+  return distanceDays < 180 ? TIME_WITH_DAY : TIME_WITH_YEAR;
+}
+
+function isSameDay(firstMs, secondMs) {
+  return new Date(firstMs).toDateString() === new Date(secondMs).toDateString();
 }
 
 export function formatDate(time) {
@@ -221,6 +241,13 @@ export function stateLabel(state) {
 export function statePill(task) {
   const state = task.suspended ? "suspended" : task.state;
   return h("span", { class: `pill ${state}` }, stateLabel(state));
+}
+
+// Returns a task's reason as it continues the label of its state, which it must not repeat:
+// "cancelled while running" becomes "while running".
+export function reasonAfterState({ state, reason }) {
+  const isOwnReason = state === "cancelled" || state === "expired";
+  return isOwnReason ? reason.replace(new RegExp(`^${state}\\b:? ?`), "") : reason;
 }
 
 // Returns the CSS class that colours the state of a step.

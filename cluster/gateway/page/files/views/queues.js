@@ -10,6 +10,7 @@ import {
   findField,
   note,
   numberedPager,
+  pausedTabs,
   table,
 } from "../parts/pieces.js";
 import { legend, plot, sparkline } from "../parts/plot.js";
@@ -67,18 +68,24 @@ export const queuesView = {
 };
 
 function draw(page) {
-  const { queues, count } = page.data;
-  const { find = "", by = "" } = page.query;
-  const title = find ? `Queues matching “${own(find)}”` : "Queues";
-  const emptyText = find ? "No matching queues." : NO_QUEUES;
-  const sortUrl = (order) => viewUrl("queues", { find, by: order === by ? "" : order });
+  const { queues, count, paused_count: pausedCount } = page.data;
+  const { find = "", by = "", paused = "" } = page.query;
+  const noun = paused ? "Paused queues" : "Queues";
+  const title = find ? `${noun} matching “${own(find)}”` : noun;
+  const sortUrl = (order) => viewUrl("queues", { find, paused, by: order === by ? "" : order });
   return h(
     "section",
     {},
     h("h2", {}, h("b", {}, title), h("span", {}, formatCount(count))),
-    queues.length > 0 ? queueTable(page, queues, sortUrl) : emptyNote(emptyText),
-    numberedPager(page.data, (number) => viewUrl("queues", { find, by, page: number })),
+    page.head.queues > 0 && pausedTabs(page, "queues", formatCount(pausedCount)),
+    queues.length > 0 ? queueTable(page, queues, sortUrl) : emptyNote(noQueuesText(page.query)),
+    numberedPager(page.data, (number) => viewUrl("queues", { find, paused, by, page: number })),
   );
+}
+
+function noQueuesText({ find, paused }) {
+  if (find) return "No matching queues.";
+  return paused ? "No queue is paused." : NO_QUEUES;
 }
 
 // Draws a table of queues. With `sortUrl(order)`, the titles of its columns are links that sort it.

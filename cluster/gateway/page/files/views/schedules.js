@@ -3,8 +3,9 @@
 import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
 import { actionButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
-import { cursorPager, emptyPageNote, link } from "../parts/pieces.js";
+import { emptyNote, findField, link, note, numberedPager, pausedTabs } from "../parts/pieces.js";
 import {
+  atLeast,
   capitalize,
   countInDigits,
   dash,
@@ -14,7 +15,7 @@ import {
   joinPresent,
   shorten,
   STATE_LABELS,
-  timeElement,
+  timeSeries,
 } from "../parts/words.js";
 
 // The symbol for a run in each state, so that states differ by more than their colour.
@@ -32,20 +33,43 @@ const NO_SCHEDULES = "No schedules. An app declares them with @app.periodic.";
 
 export const schedulesView = {
   title: () => "Schedules",
+  actions: (page) => findField(page, "schedules", "Filter by schedule, task or queue"),
   draw,
 };
 
 function draw(page) {
-  const { schedules, after: nextCursor } = page.data;
+  const { schedules, count, paused_count: pausedCount, seen, after: nextCursor } = page.data;
+  const { find, paused, after } = page.query;
+  const isComplete = !after && !nextCursor;
+  const noun = paused ? "Paused schedules" : "Schedules";
+  const title = find ? `${noun} matching “${own(find)}”` : noun;
   const items = schedules.map((schedule) => scheduleItem(page, schedule));
   return h(
     "section",
     {},
-    h("h2", {}, "Schedules", h("span", {}, "times in your time zone, the newest run last")),
+    h("h2", {}, h("b", {}, title), h("span", {}, atLeast(count, isComplete))),
+    seen > 0 && pausedTabs(page, "schedules", atLeast(pausedCount, isComplete)),
     items.length > 0
       ? h("ul", { class: "rows schedules" }, items)
-      : emptyPageNote(page, nextCursor, NO_SCHEDULES),
-    cursorPager(page, nextCursor, (after) => viewUrl("schedules", { after })),
+      : emptyNote(isComplete ? noSchedulesText(page.query) : "None found in this part."),
+    items.length > 0 && note("Times are in your time zone. The newest run is on the right."),
+    numberedPager(page.data, (number) => viewUrl("schedules", { ...page.query, page: number })),
+    !isComplete && otherPartsNote(page),
+  );
+}
+
+function noSchedulesText({ find, paused }) {
+  if (find) return "No matching schedules.";
+  return paused ? "No schedule is paused." : NO_SCHEDULES;
+}
+
+// Links to the other schedules, if there are more than one request reads.
+function otherPartsNote({ query, data }) {
+  const partUrl = (after) => viewUrl("schedules", { ...query, page: "", after });
+  return note(
+    `This part of the list covers ${countInDigits(data.seen, "schedule")}. `,
+    query.after && [link(partUrl(""), "First part"), " "],
+    data.after && link(partUrl(data.after), "Next part"),
   );
 }
 
@@ -62,13 +86,14 @@ function scheduleItem(page, schedule) {
 
 function description(schedule) {
   const taskName = shorten(schedule.task, 40) || "a task";
-  const queueLink = link(queueUrl(schedule.queue), shorten(schedule.queue, 30));
+  const queueName = shorten(schedule.queue, 30);
+  const queue = schedule.has_queue ? link(queueUrl(schedule.queue), queueName) : queueName;
   const problem = problemText(schedule);
   return h(
     "div",
     {},
     h("b", {}, shorten(schedule.name)),
-    h("small", {}, timing(schedule), " · ", taskName, " in ", queueLink),
+    h("small", {}, timing(schedule), " · ", taskName, " in ", queue),
     problem && h("small", { class: "warn" }, problem),
   );
 }
@@ -90,10 +115,8 @@ function problemText(schedule) {
 }
 
 function nextRuns(schedule, now) {
-  const times = schedule.next_wall_ms.map((due, index) => [
-    index > 0 && " · ",
-    timeElement(due, now),
-  ]);
+  const elements = timeSeries(schedule.next_wall_ms, now);
+  const times = elements.map((time, index) => [index > 0 && " · ", time]);
   return h("div", { class: "next" }, h("small", {}, "Next"), times.length > 0 ? times : dash());
 }
 
