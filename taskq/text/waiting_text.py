@@ -11,6 +11,7 @@ from taskq.results import CYCLE_COUNT_MAX, Cause, WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.wait_notes import awaits_several_tasks
 
+_NOW = "now"
 _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
@@ -78,7 +79,7 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
                 f"It has been running for {elapsed} on worker {cause.worker_name or cause.worker}."
             )
         case WaitCode.SUSPENDED:
-            end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
+            end = f"; it goes on {_at_the_latest(until)}" if cause.until_wall_ms else ""
             # `cause.note` was written when the wait began, so it shows no progress. Here,
             # `cause.used` is the number of child tasks that are still unfinished.
             remaining = ""
@@ -122,7 +123,7 @@ def _flow_control_text(cause: Cause, until: str) -> str:
         case WaitCode.RESERVED:
             return (
                 f"The last slot in its {blocker} is reserved for a task that has waited longer; the"
-                f" reservation ends {until} at the latest."
+                f" reservation ends {_at_the_latest(until)}."
             )
     return f"It is waiting: {cause.code}."
 
@@ -209,8 +210,13 @@ def _times(count: int) -> str:
     return "once" if count == 1 else f"{count} times"
 
 
+def _at_the_latest(until: str) -> str:
+    """Turns a result of `_relative_time` into the phrase for a deadline."""
+    return "in a moment" if until == _NOW else f"{until} at the latest"
+
+
 def _relative_time(wall_ms: int, now_wall_ms: int) -> str:
     """Formats a time relative to the present, such as "in 5 s" or "now"."""
     if wall_ms - now_wall_ms < 1000:
-        return "now"
+        return _NOW
     return f"in {duration_text((wall_ms - now_wall_ms) // 1000)}"

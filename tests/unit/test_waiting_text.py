@@ -40,6 +40,11 @@ SENTENCES = [
         'It is waiting for the signal "go"; it goes on in 3 s at the latest.',
         "suspended",
     ),
+    (
+        Cause("suspended", "q", until_wall_ms=NOW + 5, note='the signal "go"'),
+        'It is waiting for the signal "go"; it goes on in a moment.',
+        "suspended",
+    ),
     (Cause("paused", "q"), "Queue q is paused.", "paused"),
     (Cause("no_worker", "q"), "No worker serves queue q.", "no worker"),
     (

@@ -4,6 +4,8 @@
 // Text becomes text nodes and attributes, never markup. Unchanged nodes stay in place, so the
 // focus, scroll positions and selected text survive each poll.
 
+import { keepingFocus } from "./focus.js";
+
 const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "g", "path", "line", "text", "rect"]);
 // The attributes whose values are shown or read to the user.
@@ -18,6 +20,10 @@ const CLOSING_MARK = "\ufdd1";
 const MARKS = /[\ufdd0\ufdd1]/g;
 const MARKED_TEXT = /\ufdd0([^\ufdd0\ufdd1]*)\ufdd1/g;
 const NOT_ASCII = /[^\0-\x7f]/;
+// The cluster's messages are also written for terminals, so they put commands in backticks.
+const QUOTED_COMMAND = /`((?:python -m )?taskq[ .][^`]+)`/;
+// The elements that show their text exactly as it is.
+const VERBATIM_TAGS = new Set(["pre", "code", "textarea", "option"]);
 
 // Describes an element, as in h("a", { href: "#/" }, "Overview").
 //
@@ -25,17 +31,23 @@ const NOT_ASCII = /[^\0-\x7f]/;
 // event handlers. Children may be nested in arrays; null, undefined, false and "" are left out.
 export function h(tag, properties, ...children) {
   const { key = null, ...otherProperties } = properties ?? {};
-  const shownChildren = children.flat(Infinity).flatMap(isolateMarkedText).filter(isShown);
-  return { tag, key, properties: otherProperties, children: shownChildren };
+  let parts = children.flat(Infinity).flatMap(isolateMarkedText);
+  if (!VERBATIM_TAGS.has(tag)) parts = parts.flatMap(formatCommands);
+  return { tag, key, properties: otherProperties, children: parts.filter(isShown) };
 }
 
 // Updates the children of the DOM node `parent` to match the descriptions in `children`.
 export function patch(parent, children) {
-  const focused = document.activeElement;
-  patchChildren(parent, children.filter(isShown));
-  // An element loses the focus when it is moved.
-  const hasLostFocus = focused !== document.activeElement && focused?.isConnected;
-  if (hasLostFocus) focused.focus({ preventScroll: true });
+  keepingFocus(() => patchChildren(parent, children.filter(isShown)));
+}
+
+// Discards what the user has typed: each field gets the value with which it was last drawn.
+export function resetFields() {
+  for (const field of document.querySelectorAll("input, select")) {
+    const properties = field.taskq?.properties ?? {};
+    const value = properties.value ?? "";
+    if ("value" in properties && field.value !== value) field.value = value;
+  }
 }
 
 // Marks a user's own text, so that right-to-left letters in it cannot reorder the sentence around
@@ -66,6 +78,14 @@ function isolateMarkedText(child) {
     const isMarked = index % 2 === 1;
     return isMarked ? { tag: "bdi", key: null, properties: {}, children: [part] } : part;
   });
+}
+
+// Splits a string, and wraps each quoted command in a <code> element.
+function formatCommands(child) {
+  if (child?.tag === "bdi") return { ...child, children: child.children.flatMap(formatCommands) };
+  if (typeof child !== "string") return child;
+  const parts = child.split(QUOTED_COMMAND);
+  return parts.map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part)).filter(isShown);
 }
 
 function isShown(child) {
