@@ -18,7 +18,7 @@ from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.asking import AnswerCache, Asker
 from cluster.gateway.page.files import Files
 from cluster.gateway.page.search import SCANS
-from cluster.gateway.page.session import Logins, key_of
+from cluster.gateway.page.session import Logins, check_role, key_of
 from cluster.gateway.page.survey import Survey, survey
 from cluster.gateway.page.views import VIEWS
 from cluster.gateway.rest.output import Output
@@ -75,7 +75,8 @@ class _PageHandlers:
         body = await read_object(request)
         key = key_of(body.get("key"))
         # This query raises if the key is invalid.
-        await self._asker(caller._replace(key=key)).cluster()
+        role, _ = await self._asker(caller._replace(key=key)).rights()
+        check_role(role)
         response = JSONResponse({}, headers=NO_STORE)
         self._logins.begin(request, response, key)
         return response

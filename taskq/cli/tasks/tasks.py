@@ -14,7 +14,8 @@ import click
 from taskq.cli import exits
 from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
-from taskq.cli.tasks.filters import as_flags, filter_flags
+from taskq.cli.tasks.filters import filter_flags
+from taskq.cli.tasks.suggestions import suggest_searches, suggest_tags
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import (
     PIPE_WIDTH,
@@ -32,7 +33,6 @@ from taskq.client import Client
 from taskq.client.features.search import FoundTask
 from taskq.client.views import TaskStatus, WaitReason
 from taskq.functions.failure import first_line
-from taskq.text.tag import ANY_LABEL, has_value
 from taskq.text.visible import visible_line
 
 # The filters that a plain listing supports. Other filters need a search.
@@ -124,7 +124,7 @@ def search_command(
             raise click.UsageError("TEXT must not be empty, and cannot be combined with --text.")
         where["text"] = query
         if sys.stderr.isatty():  # Suggest a faster query first, as this search may take minutes.
-            _suggest_tags(client, query)
+            suggest_tags(client, query)
     _search(client, where, **options)
 
 
@@ -164,20 +164,10 @@ def _search(
         print_json({"tasks": _documents(client, tasks), "more": has_more or interrupted})
     elif tasks or not interrupted:
         _show(client, tasks, where, limit if has_more else None, "newest first")
-        if not tasks and "tag" in where:
-            _suggest_tags(client, where["tag"])
     note_partly_searched(partly_searched)
     if interrupted:
         note(f"Interrupted: {progress.text}. More may match.")
         raise click.exceptions.Exit(exits.INTERRUPTED)
-
-
-def _suggest_tags(client: Client, value: str) -> None:
-    """Suggests existing tags that have this value, such as `order_id:4711` for "4711"."""
-    tasks = client.search(tag=ANY_LABEL + value, limit=50, args=False)
-    for tag in dict.fromkeys(tag for task in tasks for tag in task.tags):
-        if has_value(tag, value):
-            note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 
 def _show(
@@ -203,6 +193,7 @@ def _show(
             "text": "The arguments of a completed task are gone, unless it has keep_args.",
         }
         note(" ".join(["No tasks.", *(hint for name, hint in hints.items() if name in where)]))
+        suggest_searches(client, where)
     if truncated_at is not None:
         larger_limit = truncated_at * 10
         note(f"There are more tasks: --limit {larger_limit} shows more, and --count counts them.")

@@ -10,11 +10,13 @@
 //   changed         called after an action
 
 import { currentAddress, navigate, viewUrl } from "./parts/address.js";
-import { fetchView, logIn, logOut } from "./parts/ask.js";
+import { fetchView } from "./parts/ask.js";
 import { openDialog } from "./parts/dialog.js";
 import { h, own, patch, plainText } from "./parts/dom.js";
 import { extendCurves, headline, queuesNeedingAttention } from "./parts/headline.js";
+import { endLogin, loginForm, refusalMessage } from "./parts/login.js";
 import { button, emptyNote } from "./parts/pieces.js";
+import { changePlace } from "./parts/place.js";
 import { formatDuration } from "./parts/words.js";
 import { clusterView } from "./views/cluster.js";
 import { failuresView } from "./views/failures.js";
@@ -85,7 +87,7 @@ const page = {
   pollError: null,
   polledAt: 0, // when the last poll succeeded
   message: null, // the result of the last action: {text, level, details}
-  login: null, // {message} while the login form is shown
+  login: null, // a message like `message`, while the login form is shown
   isRestricted,
   may,
   confirm: (question, action) => openDialog(question, action, finishAction),
@@ -157,7 +159,7 @@ async function poll() {
     view.refresh?.(page);
   } catch (error) {
     if (pollNumber !== latestPollNumber) return;
-    if (error.status === 401) showLogin("");
+    if (error.status === 401) showLogin(refusalMessage(page, error));
     else page.pollError = error;
     if (error.status === 404) page.data = null;
   }
@@ -186,7 +188,7 @@ function showLogin(message) {
   clearTimeout(pollTimer);
   currentView().close?.(page);
   closeDialog();
-  page.login ??= { message };
+  page.login ??= message;
   page.head = null;
   page.data = null;
   page.message = null;
@@ -225,7 +227,7 @@ function closeMessage() {
 function draw() {
   if (page.login) {
     document.title = "Log in · taskq";
-    patch(root, [h("main", { key: "login", class: "login" }, loginForm())]);
+    patch(root, [h("main", { key: "login", class: "login" }, loginForm(page, startSession))]);
     return;
   }
   const view = currentView();
@@ -353,60 +355,26 @@ function versionNotice() {
   );
 }
 
-function loginForm() {
-  const form = h(
-    "form",
-    { onsubmit: startSession },
-    h("h1", {}, "taskq"),
-    h("label", { for: "key" }, "API key"),
-    h("input", {
-      id: "key",
-      name: "key",
-      type: "password",
-      autocomplete: "current-password",
-      required: true,
-      maxlength: 500,
-    }),
-    h("button", { class: "main" }, "Log in"),
-    h("p", { role: "status", class: "err" }, page.login.message),
-  );
-  return h("section", {}, form);
+function startSession() {
+  openView();
+  document.getElementById("title").focus();
 }
 
-async function startSession(event) {
-  event.preventDefault();
-  const keyField = event.target.elements.key;
-  try {
-    await logIn(keyField.value);
-    keyField.value = "";
-    page.login = null;
-    openView();
-  } catch (error) {
-    page.login = { message: error.message };
+function endSession() {
+  const onLoggedOut = (message) => {
+    showLogin(message);
     draw();
-  }
-}
-
-async function endSession() {
-  try {
-    await logOut();
-  } catch (error) {
-    showMessage({ text: error.message, level: "bad" });
-    return;
-  }
-  showLogin("You are logged out.");
-  draw();
+  };
+  endLogin(onLoggedOut, showMessage);
 }
 
 function onAddressChange() {
-  const previousViewName = page.viewName;
   closeDialog();
-  openView();
-  // If the user changed a filter, the focus stays in its field.
-  const isSameView = page.viewName === previousViewName;
-  if (isSameView && document.activeElement.matches("input, select, form button")) return;
-  document.getElementById("title")?.focus();
-  scrollTo(0, 0);
+  changePlace(() => {
+    const previousViewName = page.viewName;
+    openView();
+    return page.viewName === previousViewName;
+  });
 }
 
 // Moves the focus to the search box when the user presses "/".

@@ -20,6 +20,7 @@ import {
   formatDuration,
   formatSize,
   pluralize,
+  reasonAfterState,
   shorten,
   statePill,
   taskName,
@@ -95,7 +96,7 @@ function withoutStop(reason, stop) {
 
 function explanation(task, stop) {
   if (task.why) return task.why;
-  const reason = task.reason && own(withoutStop(task.reason, stop));
+  const reason = task.reason && own(withoutStop(reasonAfterState(task), stop));
   if (reason) return task.state === "dead" ? h("b", {}, reason) : reason;
   if (task.state !== "completed") return null;
   return `It took ${formatDuration(task.ended - task.submitted)} from submission to completion.`;
