@@ -6,22 +6,24 @@ browser can therefore show the progress, and closing the browser stops the actio
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.acting import Action, Params, audited, command_action, text_of
+from cluster.gateway.page.acting import Action, Params, audited, text_of
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
 from cluster.gateway.page.controls import CONTROL_ACTIONS
 from cluster.gateway.page.search import filter_from
 from cluster.gateway.page.sending import SENDING_ACTIONS
+from taskq.client.features.acting import act_on_page
 from taskq.commands import (
     CancelTask,
 )
 from taskq.errors import ErrorCode
 from taskq.limits import WALL_MS_MAX
-from taskq.messages.actions import Acted, ActOnTasks, SkipReason
-from taskq.messages.child_marks import MARKS
+from taskq.messages.actions import ActOnTasks, SkipReason
 from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys
 from taskq.results import TaskState
+from taskq.workflows.redriving import redrive_from
 
 # The reasons for skipping tasks. The web UI shows each text after the number of tasks.
 _REASONS: dict[str, str] = {
@@ -62,19 +64,15 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
         command = command_of(ActOnTasks, fields, **conditions, **page)
     else:
         raise Problem(400, ErrorCode.INVALID_REQUEST, "expected: task_ids and state, or filter")
-    acted: Acted = await asker.act(command)
-    skip_reasons = {skipped.reason for skipped in acted.skipped}
-    is_marked = any(mark.skip_reason in skip_reasons for mark in MARKS)
-    if is_marked and params.get("by_id") is True and len(command.task_ids) == 1:
-        # Repeat the command without `if_state`. The node then treats the task as explicitly chosen,
-        # and no longer skips it.
-        acted = await asker.act(command._replace(if_state=None))
+    is_single = len(command.task_ids) == 1
+    is_chosen = is_single and params.get("by_id") is True
+    acted = await act_on_page(asker.act, command, is_chosen=is_chosen)
     reasons = [(skipped.reason, skipped.message) for skipped in acted.skipped]
     return {
         "done": acted.done,
         "asked": acted.stopping,  # running tasks that were asked to stop
         "repeated": acted.repeated,
-        "skipped": _skipped(reasons, single=len(command.task_ids) == 1),
+        "skipped": _skipped(reasons, single=is_single),
         "after": cursor_text(acted.after),
     }
 
@@ -93,11 +91,18 @@ async def cancel(asker: Asker, params: Params) -> dict[str, object]:
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
+async def redrive_from_step(
+    shape: type[RedriveFrom | RedriveKeepingKeys], asker: Asker, params: Params
+) -> dict[str, object]:
+    """Redrives a workflow from a step. The parameters are the same as in the REST API."""
+    return {"withdrew_cancel": await redrive_from(asker.act, command_of(shape, params))}
+
+
 ACTIONS: dict[str, Action] = {
     "tasks": on_tasks,
     "cancel": cancel,
-    "redrive_from": command_action(RedriveFrom),
-    "redrive_keeping_keys": command_action(RedriveKeepingKeys),
+    "redrive_from": partial(redrive_from_step, RedriveFrom),
+    "redrive_keeping_keys": partial(redrive_from_step, RedriveKeepingKeys),
     **SENDING_ACTIONS,
     **CONTROL_ACTIONS,
 }

@@ -13,6 +13,7 @@ import click
 from taskq.cli.command import DURATION, CommandGroup, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks import verbs
+from taskq.cli.tasks.outcome import INEXACT
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
@@ -194,7 +195,7 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     print_answer(document | outcome.workflow_fields(), text, as_json)
     outcome.print_workflow_notes()
     if not exact:
-        note(verbs.INEXACT)
+        note(INEXACT)
 
 
 @queues_command.command("delete")

@@ -1,25 +1,24 @@
 """Defines `taskq cancel`, `redrive`, `delete` and `run-now`.
 
 Each command acts on a list of task ids, or on all tasks that match a filter. This module parses the
-options and prints the outcome, and `verbs.py` sends the requests.
+options and `verbs.py` carries out the actions.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NoReturn
 from uuid import UUID
 
 import click
 
-from taskq.cli import exits
-from taskq.cli.command import Command, pass_client
+from taskq.cli.command import Command, for_each, pass_client
 from taskq.cli.tasks import deferred, undos, verbs
 from taskq.cli.tasks.filters import filter_flags
+from taskq.cli.tasks.outcome import Outcome
 from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_ids
-from taskq.cli.tasks.verbs import Outcome, Rewind, Selection
-from taskq.cli.terminal.output import note, print_answer, print_json, print_text
-from taskq.cli.terminal.quantity import count_text, counted
+from taskq.cli.tasks.verbs import Rewind, Selection
+from taskq.cli.terminal.output import print_json, print_text
+from taskq.cli.terminal.progress import working
 from taskq.client import Client
-from taskq.messages.child_marks import MARKS
 from taskq.results import TaskState
 
 _EPILOG = (
@@ -27,7 +26,6 @@ _EPILOG = (
     " that match only after the count are not affected. Ctrl-C stops the command and shows how far"
     " it got."
 )
-_ERROR_COUNT_SHOWN = 20
 
 
 def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
@@ -93,13 +91,7 @@ def rewind_of(
     help="With ids: cancel a running task or a workflow at once, without waiting for its code.",
 )
 def cancel_command(
-    client: Client,
-    ids_or_prefixes: tuple[IdOrPrefix, ...],
-    force: bool,
-    where: Mapping[str, Any],
-    every: bool,
-    yes: bool,
-    as_json: bool,
+    client: Client, force: bool, yes: bool, as_json: bool, **selection_options: Any
 ) -> None:
     """Cancel tasks.
 
@@ -113,17 +105,26 @@ def cancel_command(
 
     If you cancel a dead workflow by its id, its pending undos run.
     """
-    _check_selection(ids_or_prefixes, where, every)
-    if not ids_or_prefixes:
-        if force:
-            raise click.UsageError("--force requires task ids.")
-        _cancel_matching(client, where, yes=yes, as_json=as_json)
-        return
-    _cancel_by_id(client, resolve_ids(client, ids_or_prefixes), force=force, as_json=as_json)
+    tasks = _selection(client, **selection_options)
+    if tasks.task_ids is not None:
+        _cancel_by_id(client, tasks.task_ids, force=force, as_json=as_json)
+    if force:
+        raise click.UsageError("--force requires task ids.")
+    outcome = verbs.act(client, verbs.CANCEL, tasks, yes=yes)
+    outcome.print(outcome.document(), as_json=as_json)
+    if outcome.stopping:  # Some tasks were asked to stop, but have not ended yet.
+        task_ids = deferred.matching_ids(client, tasks.where)
+        deferred.print_deferrals(deferred.settled_workflows(client, task_ids))
+    raise click.exceptions.Exit(outcome.exit_code)
 
 
-def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_json: bool) -> None:
-    """Cancels the tasks, prints the effect on each task and its undos, and exits."""
+def _cancel_by_id(
+    client: Client, task_ids: Sequence[UUID], *, force: bool, as_json: bool
+) -> NoReturn:
+    """Cancels the tasks one by one, prints the effect on each task and its undos, and exits.
+
+    Unlike a verb, this reports each task's state and supports `force`. It needs no admin key.
+    """
     initial_statuses = undos.read_workflows(client, task_ids)
     # Cancelling a dead workflow runs its pending undos. Collect the undos' names by workflow id.
     undos_of_dead = undos.pending_undos(
@@ -132,20 +133,22 @@ def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_j
     at_risk: undos.UndoNames = {}  # The undos that a forced cancellation will drop.
     if force:
         at_risk = undos.pending_undos(undos.with_descendants(client, initial_statuses))
-    answers, errors, code = verbs.cancel_each(client, task_ids, force=force)
+    with working(verbs.CANCEL.done, len(task_ids)) as work:
+
+        def cancel(task_id: UUID) -> dict[str, Any]:
+            reply = client.cancel(task_id, force=force)
+            work.update(work.done + 1)
+            return {"id": task_id, "state": reply.state.name.lower(), "requested": reply.requested}
+
+        answers, errors, code = for_each(task_ids, cancel)
     dropped = {task_id: names for task_id, names in at_risk.items() if task_id not in errors}
-    may_be_deferred = []  # The ids of tasks whose cancellation may take effect only later.
+    may_be_deferred = []
     for answer in answers:
-        is_stopping = answer["requested"]  # The task was asked to stop, but has not ended yet.
-        was_dead_with_undos = answer["id"] in undos_of_dead
-        if is_stopping and was_dead_with_undos:
+        if answer["requested"] and answer["id"] in undos_of_dead:
             # The cancellation has revived the workflow, which now runs its undos.
             answer["due_undos"] = undos_of_dead[answer["id"]]
-        elif is_stopping:
-            # The task may finish some work before it stops.
-            may_be_deferred.append(answer["id"])
-        elif was_dead_with_undos:
-            # The undos have not started. They may need a redrive, for example if one has failed.
+        elif answer["requested"] or answer["id"] in undos_of_dead:
+            # The task may finish some work before it stops, or its undos may need a redrive.
             may_be_deferred.append(answer["id"])
     # Wait briefly for the workflows to run. `cancel_note` then says what delays each cancellation.
     workflows = deferred.settled_workflows(client, may_be_deferred)
@@ -176,15 +179,6 @@ def _cancel_line(answer: Mapping[str, Any]) -> str:
         recipient = "its worker" if answer["state"] == "leased" else "the workflow"
         return f"{line}; {recipient} was asked to stop"
     return line
-
-
-def _cancel_matching(client: Client, where: Mapping[str, Any], *, yes: bool, as_json: bool) -> None:
-    outcome = verbs.act(client, verbs.CANCEL, Selection(None, where), yes=yes)
-    _print_outcome(outcome, as_json)
-    if outcome.stopping:  # Some tasks were asked to stop, but have not ended yet.
-        task_ids = deferred.matching_ids(client, where)
-        deferred.print_deferrals(deferred.settled_workflows(client, task_ids))
-    raise click.exceptions.Exit(_exit_code(outcome))
 
 
 @_action("redrive")
@@ -238,19 +232,11 @@ def run_now_command(client: Client, yes: bool, as_json: bool, **selection_option
     _report_and_exit(verbs.act(client, verb, tasks, yes=yes), as_json)
 
 
-def _check_selection(
-    ids_or_prefixes: tuple[IdOrPrefix, ...], where: Mapping[str, Any], every: bool
-) -> None:
-    has_ids = bool(ids_or_prefixes)
-    has_filter = bool(where or every)
-    if has_ids == has_filter:
-        raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
-
-
 def _selection(
     client: Client, ids_or_prefixes: tuple[IdOrPrefix, ...], where: Mapping[str, Any], every: bool
 ) -> Selection:
-    _check_selection(ids_or_prefixes, where, every)
+    if bool(ids_or_prefixes) == bool(where or every):
+        raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
     if not ids_or_prefixes:
         return Selection(None, where)
     distinct_ids = list(dict.fromkeys(resolve_ids(client, ids_or_prefixes)))
@@ -259,47 +245,5 @@ def _selection(
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
     """Prints the outcome and exits. The exit code is 1 if the action failed for any task."""
-    _print_outcome(outcome, as_json)
-    raise click.exceptions.Exit(_exit_code(outcome))
-
-
-def _exit_code(outcome: Outcome) -> int:
-    return exits.FAILED if outcome.errors else exits.OK
-
-
-def _print_outcome(outcome: Outcome, as_json: bool) -> None:
-    # `outcome.done` also counts the tasks that were asked to stop, but have not ended yet.
-    finished_count = outcome.done - outcome.stopping
-    participle = outcome.verb.done  # A word such as "cancelled".
-    text = f"{counted(finished_count, 'task')} {participle}"
-    if outcome.stopping:
-        text += f"; {counted(outcome.stopping, 'task')} asked to stop"
-    document = {
-        "action": outcome.verb.action.value,
-        "selected": outcome.selected,
-        "done": outcome.done,
-        "stopping": outcome.stopping,
-        "skipped": outcome.skipped,
-        "errors": outcome.errors,
-        "exact": outcome.exact,
-        **outcome.workflow_fields(),
-    }
-    print_answer(document, f"{text}." if outcome.exact else f"At least {text}.", as_json)
-    if not outcome.exact:  # A reply was lost, so the counts may be too low.
-        note(f"{verbs.INEXACT} It may have acted on tasks that are now reported as skipped.")
-    for error in list(outcome.errors.values())[:_ERROR_COUNT_SHOWN]:
-        note(f"{error[:1].upper()}{error[1:]}.")
-    skipped = outcome.skipped
-    # Each error above describes one skipped task, but a task can be skipped without an error.
-    # Print the totals if the errors may have left some skipped tasks unmentioned.
-    are_too_many_to_list = skipped.total() > _ERROR_COUNT_SHOWN
-    # A redrive skips a child task whose workflow has dealt with its failure. If there are more such
-    # children than errors, some of the children were not listed.
-    has_unlisted_children = sum(skipped[mark.skip_reason] for mark in MARKS) > len(outcome.errors)
-    needs_totals = not outcome.errors or are_too_many_to_list or has_unlisted_children
-    if skipped and needs_totals:
-        reasons = [
-            f"{count_text(count)} {reason.replace('_', ' ')}" for reason, count in skipped.items()
-        ]
-        note(f"Left alone: {', '.join(reasons)}.")
-    outcome.print_workflow_notes()
+    outcome.print(outcome.document(), as_json=as_json)
+    raise click.exceptions.Exit(outcome.exit_code)

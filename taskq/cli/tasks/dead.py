@@ -2,12 +2,12 @@
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 import click
 
-from taskq.cli import exits
 from taskq.cli.command import (
     DURATION,
     CommandGroup,
@@ -21,16 +21,15 @@ from taskq.cli.tasks import verbs
 from taskq.cli.tasks.actions import from_options, rewind_of
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.filters import as_flags
+from taskq.cli.tasks.outcome import Outcome
 from taskq.cli.tasks.task import report_task, task_document
 from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_id, resolve_ids
-from taskq.cli.tasks.verbs import Outcome, Selection
-from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
-from taskq.cli.terminal.progress import status_line
+from taskq.cli.tasks.verbs import Selection
+from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import age_text, count_text, counted, date_text, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
-from taskq.messages.child_marks import MARKS
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
 from taskq.text.error_text import any_message, cause_of, decisive_error
 
@@ -224,21 +223,27 @@ def _show_earlier_errors(status: TaskStatus) -> None:
             show(title, attempt.error.strip())
 
 
+def _selection_options(function: Callable[..., None]) -> Callable[..., None]:
+    """Adds the options that `_selection` reads to a command."""
+    ids = click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
+    queue = click.option(
+        "--queue", help="All dead tasks of this queue.", shell_complete=queue_names
+    )
+    every = click.option("--all", "every", is_flag=True, help="All dead tasks.")
+    return ids(queue(every(function)))
+
+
 @dead_command.command("redrive")
-@click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
-@click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
-@click.option("--all", "every", is_flag=True, help="All dead tasks.")
+@_selection_options
 @from_options
 @pass_client
 def redrive_dead(
     client: Client,
-    ids_or_prefixes: tuple[IdOrPrefix, ...],
-    queue: str | None,
-    every: bool,
     step: str | None,
     from_start: bool,
     keep_keys: bool,
     as_json: bool,
+    **chosen: Any,
 ) -> None:
     """Make dead tasks ready again.
 
@@ -248,64 +253,40 @@ def redrive_dead(
 
     --queue and --all skip a child whose workflow has handled its failure, or has run its undos.
     """
-    id_count = len(ids_or_prefixes)
+    id_count = len(chosen["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
-    tasks = _selection(client, ids_or_prefixes, queue, every)
-    if ids_or_prefixes:
-        _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True), as_json)
-    else:
-        _report_and_exit(verbs.redrive_listed(client, tasks.task_ids or [], rewind), as_json)
+    tasks = _selection(client, **chosen)
+    _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True), as_json)
 
 
 @dead_command.command("delete")
-@click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
-@click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
-@click.option("--all", "every", is_flag=True, help="All dead tasks.")
+@_selection_options
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_client
-def delete_dead(
-    client: Client,
-    ids_or_prefixes: tuple[IdOrPrefix, ...],
-    queue: str | None,
-    every: bool,
-    yes: bool,
-    as_json: bool,
-) -> None:
+def delete_dead(client: Client, yes: bool, as_json: bool, **chosen: Any) -> None:
     """Delete dead tasks permanently."""
-    tasks = _selection(client, ids_or_prefixes, queue, every)
+    tasks = _selection(client, **chosen)
     _report_and_exit(verbs.delete(client, tasks, yes=yes), as_json)
 
 
 def _selection(
     client: Client, ids_or_prefixes: tuple[IdOrPrefix, ...], queue: str | None, every: bool
 ) -> Selection:
-    """Returns the selected dead tasks as a list of ids."""
+    """Returns the selection of dead tasks that the options describe."""
     selectors = [bool(ids_or_prefixes), queue is not None, every]
     if selectors.count(True) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
-    # The dict serves as an ordered set. The listing below can return a task twice, if someone
-    # redrives the task meanwhile and it dies again.
-    task_ids = dict.fromkeys(resolve_ids(client, ids_or_prefixes))
-    if not ids_or_prefixes:
-        with status_line() as show_status:
-            for task in client.dead(queue=queue):
-                task_ids[task.id] = None
-                show_status(f"Listing: {counted(len(task_ids), 'dead task')}")
-    return Selection(list(task_ids), only_dead=True)
+    if ids_or_prefixes:
+        return Selection(
+            list(dict.fromkeys(resolve_ids(client, ids_or_prefixes))), {"state": "dead"}
+        )
+    return Selection(None, {"state": "dead", "queue": queue})
 
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
-    """Prints the outcome and exits. The exit code is 1 if the action failed for any task."""
-    action = outcome.verb.done  # A word such as "deleted".
-    done_count = outcome.selected - len(outcome.errors)
-    document = {action: done_count, "errors": outcome.errors, **outcome.workflow_fields()}
-    marked = {mark: count for mark in MARKS if (count := outcome.skipped[mark.skip_reason])}
-    if marked:
+    """Prints the outcome with the JSON fields of `taskq dead`, and exits."""
+    document = {outcome.participle: outcome.done, "errors": outcome.errors}
+    if marked := outcome.marked_counts():
         document["skipped"] = {mark.skip_reason.value: count for mark, count in marked.items()}
-    print_answer(document, f"{counted(done_count, 'task')} {action}.", as_json)
-    for mark, count in marked.items():
-        note(f"Left alone: {counted(count, 'child task')} whose workflow {mark.deed}.")
-    outcome.print_workflow_notes()
-    for task_id, error in outcome.errors.items():
-        note(f"{task_id}: {error}")
-    raise click.exceptions.Exit(exits.FAILED if outcome.errors else exits.OK)
+    outcome.print(document, as_json=as_json)
+    raise click.exceptions.Exit(outcome.exit_code)

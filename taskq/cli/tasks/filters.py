@@ -14,7 +14,9 @@ from taskq.client.features.search import TaskFilter
 from taskq.text.duration import MonthsOrYears, parse_duration
 from taskq.text.spelling import plain
 
-STATES = list(FILTER_WORDS.values())
+# The web UI's words for two states.
+_STATE_OF_WORD = {"waiting": "ready", "running": "leased"}
+_STATES = [*FILTER_WORDS.values(), *_STATE_OF_WORD]
 # In a printed command line, characters from U+0300 on are escaped. The combining accents begin
 # there. Letters such as "é" have lower code points, and remain readable.
 _FIRST_ESCAPED_CODE_POINT = 0x300
@@ -66,7 +68,10 @@ def _single_value(_: click.Context, flag: click.Parameter, values: tuple[object,
 
 _FLAGS: dict[str, dict[str, Any]] = {
     "queue": {"help": "Only tasks of this queue.", "shell_complete": queue_names},
-    "state": {"help": "Only tasks in this state.", "type": click.Choice(STATES)},
+    "state": {
+        "help": "Only tasks in this state. waiting means ready, and running means leased.",
+        "type": click.Choice(_STATES),
+    },
     "name": {"help": "Only tasks with this name."},
     "tag": {"help": "Only tasks with this tag, e.g. order_id:4711."},
     "since": {"help": "Only tasks submitted since: 2h (ago), 2027-01-31T08:00.", "type": _Moment()},
@@ -90,6 +95,7 @@ def filter_flags(function: Callable[..., None]) -> Callable[..., None]:
     @wraps(function)
     def run(*arguments: object, **others: object) -> None:
         values = {name: others.pop(name) for name in _FLAGS}
+        values["state"] = _STATE_OF_WORD.get(str(values["state"]), values["state"])
         where = {name: value for name, value in values.items() if value is not None}
         function(*arguments, where=where, **others)
 

@@ -1,11 +1,11 @@
 """Tells the user what redrives from a step would repeat, if a plain redrive is not enough.
 
 The advice is read before the redrive, while the workflows are still dead. It is used only for
-messages, so refused requests are ignored. Only `guarding_cancellation` can prevent a redrive.
+messages, so refused requests are ignored.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby, islice
 from uuid import UUID
 
@@ -15,16 +15,12 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.client.core import finish, thread_core
 from taskq.client.views import TaskStatus
-from taskq.errors import ErrorCode, RequestRefused
-from taskq.results import TaskState
+from taskq.errors import RequestRefused
 from taskq.workflows.shown.redrives import (
-    WITHDRAWS_CANCEL,
     Advice,
     RedriveChoice,
-    has_timed_out,
     may_need_advice,
     read_advice,
-    read_work,
 )
 
 # The maximum number of workflows whose steps are read, which may take many requests each.
@@ -48,27 +44,6 @@ def read_all(client: Client, workflows: Sequence[TaskStatus]) -> dict[UUID, Advi
             if advice is not None:
                 found[status.id] = advice
     return found
-
-
-@contextmanager
-def guarding_cancellation(client: Client, task_id: UUID, step: str) -> Iterator[None]:
-    """Wraps a redrive from a step, and says so if that withdraws a dead workflow's cancellation.
-
-    Raises RequestRefused instead if the workflow has an open handler. The advice for that names a
-    step, and may be older than the cancellation.
-    """
-    status = client.status(task_id, args=False)
-    withdraws_cancel = False
-    # Each redrive of a workflow that has ended as cancelled or timed out is meant to continue it.
-    if status.has_steps and status.state is TaskState.DEAD and not has_timed_out(status):
-        work = finish(read_work(thread_core(client).call, task_id))
-        withdraws_cancel = work.withdraws_cancel(step)
-        if withdraws_cancel and work.open_handlers and work.position_of(step):
-            text = f"task {task_id} needs a plain redrive: one from this step {WITHDRAWS_CANCEL}"
-            raise RequestRefused(ErrorCode.WRONG_STATE.value, text)
-    yield
-    if withdraws_cancel:
-        note(f"Task {task_id}: this redrive {WITHDRAWS_CANCEL}.")
 
 
 def print_all(advice_by_id: Mapping[UUID, Advice]) -> None:

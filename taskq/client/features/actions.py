@@ -1,37 +1,42 @@
 """Operators' actions: cancelling, redriving, deleting and purging tasks, and stopping workers.
 
-There are two interfaces, and the cluster applies the same rules to both:
-
-- `client.actions` selects tasks by their ids or by a filter.
-- `Client.cancel`, `redrive`, `delete_dead` and `purge_queue` each send a command of their own. They
-  are defined at the end of this module.
+`client.actions` selects tasks by their ids or by a filter. `Client.redrive`, `delete_dead` and
+`purge_queue` are short forms of it. All of them call `acting.py`. `Client.cancel` has a request of
+its own, which needs no admin key.
 """
 
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
+from itertools import batched
 from typing import Any, Concatenate, Unpack
 from uuid import UUID
 
-from taskq.client.calls.batch import batch_answers
-from taskq.client.calls.moment import Duration, wall_ms
-from taskq.client.core import ClientPart, Core, blocking, next_page
-from taskq.client.features.search import TaskFilter, filter_fields
+from taskq.client.calls.moment import Duration
+from taskq.client.calls.refusals import doubted
+from taskq.client.core import ClientPart, Core, blocking
+from taskq.client.features.acting import (
+    CODE_OF_REASON,
+    MARK_REASONS,
+    Send,
+    Tally,
+    act,
+    act_on_page,
+    empty_queue,
+    selecting,
+)
+from taskq.client.features.search import TaskFilter
 from taskq.client.handle import BlockingClient
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.read_ahead import forget_fetched
 from taskq.client.views import CancelStatus
-from taskq.commands import CancelTask, DeleteDead, PurgeQueue, RedriveDead
-from taskq.errors import TaskqError
-from taskq.limits import BATCH_COUNT_MAX
-from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, StopWorker
+from taskq.commands import CancelTask, QueryStatus
+from taskq.errors import ErrorCode, NotFound, QueueFull, Refusal, TaskqError, as_exception
+from taskq.messages.actions import ACT_COUNT_MAX, Action, SkippedTask, StopWorker
+from taskq.messages.child_marks import mark_in
 from taskq.primitives.signatures import set_signature, signature_of
-from taskq.results import ONLY_SUSPENDED, TaskState
-
-# A filter may skip millions of tasks, so only this many error messages are kept.
-ERROR_COUNT_MAX = 1_000
+from taskq.results import TaskState
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +49,8 @@ class ActionResult:
       not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent, undone and
       handled. `SkipReason` in `taskq/messages/actions.py` explains each. Later versions may add
       reasons.
-    - `errors`: a message for each skipped task. With a filter, only the first 1,000 are included.
+    - `errors`: a message for each skipped task. With a filter, there are at most 1,000 for each
+      reason.
     - `seen`: the number of tasks that were examined.
     - `exact`: false if a reply was lost, for example because the leader failed. The tasks of that
       request are missing from `done`, and may be counted in `skipped`.
@@ -56,49 +62,6 @@ class ActionResult:
     errors: Mapping[UUID, str] = field(default_factory=dict)
     seen: int = 0
     exact: bool = True
-
-
-class _RunningTotal:
-    """Adds up the replies to an action, and reports the total to the `progress` callback."""
-
-    def __init__(self, error_count_max: int, progress: Callable[[ActionResult], object] | None):
-        self.result = ActionResult()
-        self._errors: dict[UUID, str] = {}
-        self._error_count_max = error_count_max
-        self._progress = progress
-
-    def add(self, page: Acted) -> None:
-        capacity = self._error_count_max - len(self._errors)
-        for task in page.skipped[:capacity]:
-            self._errors[UUID(bytes=task.task_id)] = task.message
-        before = self.result
-        skipped = Counter(before.skipped) + Counter(task.reason for task in page.skipped)
-        self.result = ActionResult(
-            done=before.done + page.done,
-            stopping=before.stopping + page.stopping,
-            skipped=dict(skipped),
-            errors=self._errors,
-            seen=before.seen + page.seen,
-            exact=before.exact and not page.repeated,
-        )
-        if self._progress is not None:
-            self._progress(self.result)
-
-
-def _ids_of(task_ids: Iterable[TaskIdLike]) -> list[bytes]:
-    """Converts task ids to bytes, and removes duplicates."""
-    if isinstance(task_ids, str | bytes | UUID):
-        raise TypeError("task_ids: must be a list of ids, not one id")
-    return list(dict.fromkeys(map(task_id_bytes, task_ids)))
-
-
-async def _act_on_page(core: Core, command: ActOnTasks, timeout: Duration | None) -> Acted:
-    try:
-        page: Acted = await core.call(command, timeout)
-    finally:
-        if command.action == Action.DELETE.value:
-            forget_fetched()  # Prefetched results may belong to the deleted tasks.
-    return page
 
 
 async def _act(
@@ -117,38 +80,19 @@ async def _act(
 
     `action` comes before `self`, so that `_method` can bind it and leave an ordinary method.
     """
-    fields = filter_fields(where)
-    has_ids = task_ids is not None
-    # `state` is the only condition that may be combined with ids.
-    conditions = set(fields)
-    if has_ids:
-        conditions.discard("state")
-    has_filter = bool(conditions or all_tasks)
-    selects_in_one_way = has_ids != has_filter
-    if not selects_in_one_way:
-        raise ValueError("pass either task_ids, or conditions such as tag, or all_tasks=True")
-    # In the protocol, 0 means that no date is set, so a real date is sent as at least 1.
-    as_of_wall_ms = 0 if as_of is None else max(wall_ms(as_of, "as_of"), 1)
-    command = ActOnTasks(action.value, [], as_of_wall_ms=as_of_wall_ms)
-    if task_ids is not None:
-        if fields.get("state") == ONLY_SUSPENDED:
-            raise ValueError('state: with task_ids, a suspended workflow is "scheduled"')
-        ids = _ids_of(task_ids)
-        command = command._replace(if_state=fields.get("state"))
-        total = _RunningTotal(len(ids), progress)
-        for start in range(0, len(ids), ACT_COUNT_MAX):
-            batch = command._replace(task_ids=ids[start : start + ACT_COUNT_MAX])
-            total.add(await _act_on_page(self._client, batch, timeout))
-        return total.result
-    command = command._replace(all_tasks=bool(all_tasks), **fields)
-    total = _RunningTotal(ERROR_COUNT_MAX, progress)
-    while True:
-        page = await _act_on_page(self._client, command, timeout)
-        total.add(page)
-        if page.after is None:
-            return total.result
-        # Keep the first page's cutoff time, so that later pages exclude newly submitted tasks.
-        command = next_page(command, page.after)._replace(as_of_wall_ms=page.as_of_wall_ms)
+    command = selecting(action, task_ids, all_tasks=all_tasks, as_of=as_of, **where)
+    tally = Tally()
+    if progress is not None:
+        tally.on_page = lambda: progress(_result_of(tally))
+    await act(partial(self._client.call, timeout=timeout), command, tally)
+    return _result_of(tally)
+
+
+def _result_of(tally: Tally) -> ActionResult:
+    skipped = dict(tally.skipped)
+    return ActionResult(
+        tally.done, tally.stopping, skipped, tally.messages, tally.seen, tally.exact
+    )
 
 
 def _method[**P](
@@ -261,36 +205,56 @@ async def redrive(
     """Makes dead tasks ready again.
 
     - `task_ids`: the ids of the tasks.
-    - `timeout`: the time limit for each batch of 1,000 tasks.
+    - `timeout`: the time limit for each page of tasks.
 
     Returns a list with one item per task, which is None on success and otherwise the error.
 
     From feature level 7 on, a child is refused if its workflow has handled its failure, or has run
     its undos. To redrive such a child anyway, pass its id to `actions.redrive`.
     """
-    return await _for_each_dead(self, RedriveDead, task_ids, timeout)
+    return await _for_each_dead(self, Action.REDRIVE, task_ids, timeout)
 
 
 async def delete_dead(
     self: Core, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
 ) -> list[TaskqError | None]:
     """Deletes dead tasks. The arguments and the result are as for `redrive`."""
-    return await _for_each_dead(self, DeleteDead, task_ids, timeout)
+    return await _for_each_dead(self, Action.DELETE, task_ids, timeout)
 
 
 async def _for_each_dead(
-    core: Core,
-    kind: type[RedriveDead | DeleteDead],
-    task_ids: Iterable[TaskIdLike],
-    timeout: Duration | None,
+    core: Core, action: Action, task_ids: Iterable[TaskIdLike], timeout: Duration | None
 ) -> list[TaskqError | None]:
-    ids = [task_id_bytes(task_id) for task_id in task_ids]
+    """Acts on the tasks that are dead, and returns None or an exception for each id."""
+    send = partial(core.call, timeout=timeout)
+    all_ids = [task_id_bytes(task_id) for task_id in task_ids]
     answers: list[TaskqError | None] = []
-    for start in range(0, len(ids), BATCH_COUNT_MAX):
-        batch = kind(ids[start : start + BATCH_COUNT_MAX])
-        replies = batch_answers(batch, await core.call(batch, timeout))
-        answers += [reply if isinstance(reply, TaskqError) else None for reply in replies]
+    for ids in batched(all_ids, ACT_COUNT_MAX, strict=False):
+        command = selecting(action, ids, state=TaskState.DEAD)
+        try:
+            page = await act_on_page(send, command)
+        except QueueFull as error:  # The disk is full.
+            answers += [error] * len(ids)
+            continue
+        errors = {}
+        for task in page.skipped:
+            code = CODE_OF_REASON.get(task.reason, ErrorCode.WRONG_STATE.value)
+            refusal = Refusal(code, await _message_of(send, task))
+            refusal = doubted(refusal, unknown=page.repeated, command=command)
+            errors[task.task_id] = as_exception(refusal)
+        answers += map(errors.get, ids)
     return answers
+
+
+async def _message_of(send: Send, task: SkippedTask) -> str:
+    """Replaces the cluster's advice to pass a marked child's id, which the caller has just done."""
+    if task.reason in MARK_REASONS:
+        with suppress(NotFound):
+            view = await send(QueryStatus(task.task_id, with_result=False))
+            if mark := mark_in(view.reason):
+                shown = UUID(bytes=task.task_id)
+                return f"task {shown} {mark.explanation}: `taskq redrive {shown}` runs it anyway"
+    return task.message
 
 
 async def purge_queue(
@@ -313,27 +277,11 @@ async def purge_queue(
     Tasks that are submitted during the purge may be cancelled, too. To avoid that, use
     `actions.purge` with `queue` and `as_of`.
     """
-    return (await purge(self, name, progress, timeout)).done
-
-
-async def purge(
-    core: Core,
-    name: str,
-    progress: Callable[[int], object] | None = None,
-    timeout: Duration | None = None,
-) -> ActionResult:
-    """Purges a queue like `purge_queue`. The result also says whether the number is exact."""
-    count = 0
-    exact = True
-    while True:
-        purged = await core.call(PurgeQueue(name), timeout)
-        count += int(purged.cancelled)
-        if purged.repeated:
-            exact = False
-        if progress is not None:
-            progress(count)
-        if not purged.more:
-            return ActionResult(done=count, seen=count, exact=exact)
+    tally = Tally()
+    if progress is not None:
+        tally.on_page = lambda: progress(tally.done)
+    await empty_queue(partial(self.call, timeout=timeout), name, tally)
+    return tally.done
 
 
 async def stop_worker(

@@ -14,6 +14,7 @@ from typing import Any
 
 from taskq import commands, results
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
+from taskq.messages.actions import Acted, ActOnTasks, SkippedTask
 from taskq.protocol.codec import Rejected, Request
 from taskq.protocol.connection import ServerConnection, announcement
 
@@ -162,8 +163,8 @@ class ScriptedNode:
             case commands.TaskResults():
                 members = [commands.TaskResult(*outcome) for outcome in command.outcomes]
                 return self._batch_reply(members)
-            case commands.RedriveDead() | commands.DeleteDead():
-                return self._batch_reply(command.task_ids)
+            case ActOnTasks():
+                return self._acted(command.task_ids)
             case commands.QueryStatus():
                 return self.view(command.task_id)
             case commands.DescribeTask():
@@ -188,6 +189,16 @@ class ScriptedNode:
             case commands.PurgeQueue():
                 return self._purge(command.limit)
         return refuse(ErrorCode.INVALID_REQUEST, f"not scripted: {type(command).__name__}")
+
+    def _acted(self, task_ids: list[bytes]) -> Acted:
+        """Skips the tasks that `member_script` refuses."""
+        answers = zip(task_ids, self._batch_reply(task_ids).answers, strict=True)
+        skipped = [
+            SkippedTask(task_id, fields[0].lower(), fields[1])
+            for task_id, (is_done, fields) in answers
+            if not is_done
+        ]
+        return Acted(len(task_ids) - len(skipped), skipped, len(task_ids), None, 0)
 
     def _end_run(self, command: Any) -> results.OutcomeReply:
         is_release = isinstance(command, commands.Nack)

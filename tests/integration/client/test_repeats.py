@@ -20,6 +20,7 @@ from taskq import (
 from taskq import commands as c
 from taskq import results as r
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.messages.actions import ActOnTasks
 from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, view_of
 
 FULL = refuse(ErrorCode.QUEUE_FULL, "100000 tasks are waiting", 50)
@@ -156,7 +157,7 @@ async def test_a_repeated_delete_that_finds_nothing_is_unknown():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         node.member_script = lambda task_id: refuse(ErrorCode.NOT_FOUND, "no such dead task")
         assert isinstance((await client.delete_dead([b"0" * 16]))[0], NotFound)
-        node.script = in_turn(c.DeleteDead, Drop(carried_out=True))
+        node.script = in_turn(ActOnTasks, Drop(carried_out=True))
         assert isinstance((await client.delete_dead([b"0" * 16]))[0], OutcomeUnknown)
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from taskq import App, TaskFailed, chain
-from taskq.cli.tasks import verbs
+from taskq.client.features import acting
 from taskq.testing import Broker
 
 
@@ -50,11 +50,21 @@ def test_a_deletion_by_tag_takes_the_children_and_graphs_of_that_customer(
     assert sorted(names_of_tasks(app) * 2) == before
 
 
-def test_a_listed_child_that_goes_with_its_workflow_counts_as_deleted(
-    app: App, taskq: Any, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("command", ["dead delete", "delete"])
+def test_a_named_child_that_goes_with_its_workflow_counts_as_deleted(
+    app: App, taskq: Any, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(verbs, "_CHUNK_COUNT", 1)
+    monkeypatch.setattr(acting, "ACT_COUNT_MAX", 1)
+    parents_first = sorted(app.client.dead(), key=lambda task: task.parent is not None)
 
+    result = taskq(*command.split(), *(str(task.id) for task in parents_first), "--yes")
+
+    assert result.exit_code == 0
+    assert "4 tasks deleted" in result.stdout
+    assert names_of_tasks(app) == []
+
+
+def test_a_deletion_of_all_dead_tasks_takes_their_descendants(app: App, taskq: Any) -> None:
     result = taskq("dead", "delete", "--all", "--yes")
 
     assert result.exit_code == 0

@@ -185,4 +185,21 @@ def test_descendants_that_go_on_with_their_workflow_are_no_errors(
         app.workflow(name="order")(lambda: fulfil.submit().result()).submit()
         broker.run(app)
         outcome = taskq("dead", "redrive", "--all")
-    assert (outcome.exit_code, outcome.stdout, outcome.stderr) == (0, "1 task redriven.\n", "")
+    assert outcome.exit_code == 0
+    assert outcome.stdout == "1 task redriven.\n"
+    assert "2 left to parent" in outcome.stderr
+
+
+@pytest.mark.parametrize("command", ["dead redrive --queue post", "redrive --queue post --yes"])
+def test_a_child_that_needs_an_unselected_parent_is_an_error(
+    command: str, broker: Broker, taskq: Any
+) -> None:
+    with App(broker.url) as app:
+        ship = app.task(name="ship", queue="post", max_retries=0)(lambda: 1 / 0)
+        order = app.workflow(name="order")(lambda: ship.submit().result()).submit()
+        broker.run(app)
+
+        outcome = taskq(*command.split())
+
+    assert outcome.exit_code == 1
+    assert str(order.id) in outcome.stderr

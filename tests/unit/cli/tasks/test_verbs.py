@@ -45,8 +45,38 @@ def test_taskq_dead_takes_only_dead_tasks(
     outcome = taskq("dead", *verb, dead(client), str(cancelled.id), "--json")
     document = json.loads(outcome.stdout)
     assert (outcome.exit_code, [*document], document[done]) == (1, [done, "errors"], 1)
-    assert outcome.stderr == f"{cancelled.id}: {document['errors'][str(cancelled.id)]}\n"
+    assert document["errors"] == {str(cancelled.id): f"task {cancelled.id} is not dead"}
+    assert outcome.stderr == f"Task {cancelled.id} is not dead.\n"
     assert taskq(*verb, str(cancelled.id)).stdout == f"1 task {done}.\n"
+
+
+@pytest.mark.parametrize("command", ["dead redrive --all", "redrive --all --yes"])
+def test_a_redrive_keeps_the_order_of_the_tasks(
+    command: str, broker: Broker, client: Client, taskq: Any
+) -> None:
+    task_ids = []
+    for _ in range(3):
+        broker.advance(1)
+        task_ids.append(dead(client))
+
+    taskq(*command.split())
+
+    claimed = client.worker(concurrency=3).claim(["mails"], max_tasks=3)
+    assert [str(task.task_id) for task in claimed] == task_ids
+
+
+@pytest.mark.parametrize(("word", "state"), [("waiting", "ready"), ("running", "leased")])
+def test_a_state_can_be_given_as_the_web_ui_names_it(
+    word: str, state: str, client: Client, taskq: Any
+) -> None:
+    running(client)
+    client.submit("mails")
+
+    listed = json.loads(taskq("tasks", "--state", word, "--json").stdout)["tasks"]
+    cancelled = json.loads(taskq("cancel", "--state", word, "--yes", "--json").stdout)
+
+    assert [task["state"] for task in listed] == [state]
+    assert cancelled["done"] == 1
 
 
 @pytest.mark.parametrize("arguments", [[], [str(ID), "--all"], ["--all", "--queue", "x"]])
