@@ -2,6 +2,7 @@
 
 import json
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -62,7 +63,7 @@ def test_a_redrive_keeps_the_order_of_the_tasks(
     taskq(*command.split())
 
     claimed = client.worker(concurrency=3).claim(["mails"], max_tasks=3)
-    assert [str(task.task_id) for task in claimed] == task_ids
+    assert [str(UUID(bytes=task.task_id)) for task in claimed] == task_ids
 
 
 @pytest.mark.parametrize(("word", "state"), [("waiting", "ready"), ("running", "leased")])
