@@ -2,19 +2,17 @@
 
     python -m tests.integration.gateway.page.pictures FOLDER [SCENE ...] [--dark]
 
-Each scene of `scenes.py` gets its own node. Every view is saved in FOLDER at widths of 390 and
-1,440 pixels, along with contact sheets. The scene `workflows` shows only workflows, and `docs`
-creates the screenshots for the manual.
+Each scene of `scenes.py` gets its own node. Every view and dialog is saved in FOLDER at widths of
+390 and 1,440 pixels, along with contact sheets. The scene `workflows` shows only workflows, and
+`docs` creates the screenshots for the manual.
 """
 
 import argparse
 import tempfile
 import time
-from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
-from urllib.parse import quote
 
 import httpx
 from PIL import Image
@@ -22,34 +20,23 @@ from PIL import Image
 import taskq
 from tests.integration.gateway.page.looking import NARROW, WIDE, chromium, looking, settle
 from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album
-from tests.integration.gateway.page.scenes import SCENES, call, failing
+from tests.integration.gateway.page.scenes import SCENES, call, dead_workflows, failing
 from tests.integration.gateway.page.stage import bad_day, held_back, staged, working
+from tests.integration.gateway.page.tour import addresses, overflowing, tour
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.gateway.rest_run import Run
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Browser
 
-TABS = ("tasks", "queues", "names", "failures", "schedules", "limits", "workers", "cluster")
 WORKFLOW_CLIP = {"x": 0, "y": 0, "width": 1_440, "height": 950}
 SETTINGS = {"broker.max_batch_claim": 1_000}
 # Width of a view -> views on a contact sheet, its columns, and the height that each one gets.
 SHEETS = {390: (5, 5, 1_300), 1_440: (4, 2, 1_000)}
 
 
-def addresses(client: taskq.Client, sought: str) -> dict[str, str]:
-    """Name -> address of each view, with one task in each of several states."""
-    found = {"overview": "#/", "search": f"#/search?q={quote(sought)}"}
-    found |= {name: f"#/{name}" for name in TABS}
-    for state in ("dead", "retrying", "leased", "completed"):
-        for task in client.tasks(state=state, newest=True, limit=1):
-            found[f"task-{state}"] = f"#/tasks/{task.id}"
-            found.setdefault("queue", f"#/queues/{task.queue}?state={state}")
-    return found
-
-
 def workflows(url: str, size: int = 2_000) -> dict[str, str]:
-    """The same for workflows of all kinds."""
+    """Creates workflows of all kinds, and returns the address of each view by its name."""
     with at_work(url) as shop:
         ids = {
             "dead": dead_order(shop, 17),
@@ -59,7 +46,7 @@ def workflows(url: str, size: int = 2_000) -> dict[str, str]:
             "children": at_rest(shop.newsletter.submit(size), "sleep"),
             "steps": at_rest(shop.count.submit(size // 4), "signal"),
         }
-    views = {name: f"#/tasks/{task_id}" for name, task_id in ids.items()}
+    views = {name: f"#/tasks/{task_id}" for name, task_id in ids.items()} | dead_workflows(url)
     return views | {"page": f"{views['children']}?page=2", "queue": "#/queues/shop?state=scheduled"}
 
 
@@ -75,19 +62,6 @@ def importing(rest: httpx.Client) -> str:
     return f"#/tasks/{run.id}"
 
 
-def visit(page: Page, url: str, views: dict[str, str]) -> Iterator[str]:
-    """Shows each view, then a question and its result, and yields the name of each."""
-    for name, address in views.items():
-        page.goto(url + address)
-        settle(page)
-        yield name
-    if "task-dead" in views:
-        page.goto(f"{url}#/failures")
-        page.get_by_role("button", name="Delete:").first.click()
-        page.locator("dialog button.danger:enabled").wait_for()
-        yield "question"
-
-
 def shoot(browser: Browser, scene: str, folder: Path, scheme: str) -> None:
     with (
         tempfile.TemporaryDirectory() as data,
@@ -101,12 +75,13 @@ def shoot(browser: Browser, scene: str, folder: Path, scheme: str) -> None:
         for viewport in (WIDE, NARROW):
             width = viewport["width"]
             paths = []
-            with looking(browser, url, viewport=viewport, color_scheme=scheme) as page:
-                for name in visit(page, url, views):
+            options = {"viewport": viewport, "color_scheme": scheme, "reduced_motion": "reduce"}
+            with looking(browser, url, **options) as page:
+                for name in tour(page, url, views):
                     paths.append(folder / f"{scene}-{width}-{name}.png")
-                    page.screenshot(path=paths[-1], full_page=name != "question")
-                    if page.evaluate("document.documentElement.scrollWidth") > width:
-                        print(f"{paths[-1]} is wider than the window")  # noqa: T201
+                    page.screenshot(path=paths[-1], full_page="-dialog-" not in name)
+                    for misfit in overflowing(page):
+                        print(f"{paths[-1]} does not fit: {misfit}")  # noqa: T201
             write_sheets(paths, width, folder / f"sheet-{scene}-{width}")
 
 

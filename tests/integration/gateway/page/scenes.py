@@ -12,6 +12,7 @@ from taskq.commands import TaskResult, TaskResults
 from taskq.messages.actions import StopWorker
 from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit
 from taskq.messages.schedules import PauseSchedule, PutSchedule, TriggerSchedule
+from tests.integration.gateway.page.orders import at_rest, working
 
 JSON = {"content-type": "application/json"}
 HOUR = 3_600
@@ -138,6 +139,41 @@ def huge(client: taskq.Client) -> str:
         run(client, [task], f"KeyError: '{letter}'")
     submit(client, orders[7_000:])
     return "4711"
+
+
+def dead_workflows(url: str) -> dict[str, str]:
+    """Creates dead workflows with many buttons and warnings, and returns their addresses."""
+    long_name = "charge_the_card_of_the_customer_" * 2
+
+    def print_label() -> None:
+        raise ConnectionError("the printer is out of paper")
+
+    with taskq.App(url, queue="checkout") as app:
+
+        @app.task(name="shop.refund_the_payment", max_retries=0)
+        def refund() -> None:
+            pass
+
+        @app.workflow(name="shop.checkout_with_express_shipping", max_retries=0)
+        def undone() -> None:
+            taskq.undo(refund.spec())
+            taskq.step(long_name, lambda: True)
+            taskq.step("print_the_shipping_label", print_label)
+
+        @app.workflow(name="shop.checkout", max_retries=0)
+        def handled() -> None:
+            taskq.step("charge", lambda: True)
+            try:
+                taskq.step(long_name, print_label)
+            except taskq.StepFailed:
+                taskq.now("mark as failed")
+                raise
+
+        with working(app):
+            handles = {"undone": undone.submit(), "handled": handled.submit()}
+            return {
+                name: f"#/tasks/{at_rest(handle, 'its end')}" for name, handle in handles.items()
+            }
 
 
 SCENES: dict[str, Callable[[taskq.Client], str]] = {
