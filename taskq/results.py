@@ -467,6 +467,13 @@ FAILURE_WORKERS_SHOWN = 10
 _Names = Annotated[list[str], ListOf(Text(200), FAILURE_WORKERS_SHOWN)]
 
 
+class MessageCount(NamedTuple):
+    """One of the error messages in a group of failures."""
+
+    message: Annotated[Words, "the message, with `#` for numbers and ids"]
+    tasks: Annotated[Count, "how many of the group's tasks have it"]
+
+
 class FailureGroup(NamedTuple):
     """A group of tasks with the same name that failed in the same way.
 
@@ -482,11 +489,16 @@ class FailureGroup(NamedTuple):
     first_wall_ms: Annotated[WallMs, "when the first of them failed"]
     last_wall_ms: Annotated[WallMs, "when the last of them failed"]
     task_id: Annotated[TaskId, "id of the task that failed last"]
-    place: Annotated[Words, "file and function in which it was raised; empty: unknown"] = ""
+    place: Annotated[Words, "file, line and function that raised it; empty: unknown"] = ""
     example: Annotated[Words, "the error of `task_id`, in one line"] = ""
     began_wall_ms: Annotated[WallMs, "time of the earliest stored attempt with this error"] = 0
     workers: Annotated[_Names, "names of up to 10 workers that ran their last attempts"] = []
     releases: Annotated[_Names, "up to 10 releases of those workers"] = []
+    messages: Annotated[
+        list[MessageCount],
+        ListOf(Record(MessageCount), FAILURE_SCAN_MAX),
+        "the different messages, the most frequent first",
+    ] = []
 
 
 class FailurePage(NamedTuple):

@@ -401,8 +401,8 @@ class Failure:
     instead.
 
     - `error`: the type of the exception.
-    - `place`: the file and function that raised the exception. `StepFailed` only wraps a step's
-      exception, so its `place` gives the type, file and function of the wrapped exception.
+    - `place`: the file, line and function that raised the exception. `StepFailed` only wraps a
+      step's exception, so its `place` gives the type and place of the wrapped exception.
     - `message`: the error message, with numbers, ids and addresses replaced by `#`. If the tasks'
       messages differ in other ways, this is an asterisk followed by the place: `* (PLACE)`.
     - `dead`: how many of the tasks have failed permanently.
@@ -411,6 +411,7 @@ class Failure:
     - `began_at`: like `first_at`, but including earlier attempts.
     - `task_id`, `example`: the id and error text of the task that failed most recently.
     - `workers`, `releases`: up to 10 workers and releases that ran the last attempts.
+    - `messages`: each different message with the number of its tasks, the most frequent first.
 
     To list the tasks of a group, pass its `name`, `error` and `message` to `Client.search`.
     """
@@ -428,6 +429,7 @@ class Failure:
     began_at: datetime | None = None
     workers: tuple[str, ...] = ()
     releases: tuple[str, ...] = ()
+    messages: tuple[tuple[str, int], ...] = ()
 
     @property
     def count(self) -> int:
@@ -472,6 +474,7 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
             began_at=datetime_of(group.began_wall_ms),
             workers=tuple(group.workers),
             releases=tuple(group.releases),
+            messages=tuple((message, count) for message, count in group.messages),
         )
         for group in ordered
     )

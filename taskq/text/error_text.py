@@ -11,8 +11,8 @@ contain these phrases, so their wording must not change.
 
 Two terms are used throughout:
 
-- An error's "place" is its innermost frame outside libraries, such as `shop.py, in order`. The
-  place omits the folder and line number, so that it stays the same across deploys.
+- An error's "place" is its innermost frame outside libraries, such as
+  `shop.py, line 12, in order`. It omits the folder, which may differ between machines.
 - A task's "reason" is the one-line text that is stored when the task fails permanently.
 
 All nodes of a cluster must compute the same `summary`, even during an upgrade. A change to that
@@ -48,8 +48,10 @@ _VARYING = re.compile(
     r"|[0-9]+(?:[.,:/-][0-9]+)*",
     re.IGNORECASE,
 )
-# Matches the ending that `with_location` adds, and captures the file and the function.
-_PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
+# Matches the ending that `with_location` adds, and captures the place.
+_PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+, line [0-9]+, in [^()]+)\)$")
+# Matches the line number in a place.
+_LINE_NUMBER = re.compile(r", line [0-9]+(?=, in )")
 # Every failed workflow step raises StepFailed, with a message from `step_failed_text`. The step's
 # original error follows `STEP_RAISED`.
 _STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
@@ -83,8 +85,8 @@ _MEMBER = re.compile(
     re.DOTALL,
 )
 _TRACEBACK = "Traceback (most recent call last):"
-# Captures the file and the function of a Python frame.
-_PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:\r?\n   .*)*')
+# Captures the file, the line number and the function of a Python frame.
+_PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line ([0-9]+), in ([^\r\n]+)(?:\r?\n   .*)*')
 # Captures the text of a Node.js or JVM frame.
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
 # Captures the line number at the end of such a frame.
@@ -108,7 +110,7 @@ def split_location(line: str) -> tuple[str, str]:
     match = _PLACE.search(line)
     if match is None:
         return line, ""
-    return line[: match.start()], match[0].removeprefix(" (").removesuffix(")")
+    return line[: match.start()], match[1]
 
 
 def step_failed_text(step: str, error_type: str) -> str:
@@ -208,7 +210,8 @@ class ErrorCause(NamedTuple):
     def matches(self, error: str | None, message: str | None) -> bool:
         """Returns whether this error matches both filters. A filter of None matches anything."""
         # Each form is a pair of an error type and a message. It is enough that one pair matches.
-        forms = (self.group, (self.error, self.message), split_error(self.line))
+        whole_function = self.error, _LINE_NUMBER.sub("", self.group[1])
+        forms = (self.group, whole_function, (self.error, self.message), split_error(self.line))
         for own_error, own_message in forms:
             if error in (None, own_error) and message in (None, own_message):
                 return True
@@ -286,8 +289,8 @@ def _wrapped_place(error: str, line: str, place: str) -> str:
 def _innermost_place(frames: list[re.Match[str]]) -> str:
     """Returns the place of the innermost Python frame, preferring frames outside libraries."""
     app_frames = (frame for frame in reversed(frames) if not _LIBRARY.search(frame[1]))
-    path, function = next(app_frames, frames[-1]).groups()
-    return f"{_file_name(path)}, in {function[:_NAME_LENGTH_MAX]}"
+    path, line_number, function = next(app_frames, frames[-1]).groups()
+    return f"{_file_name(path)}, line {line_number}, in {function[:_NAME_LENGTH_MAX]}"
 
 
 def tells_cause(reason: str) -> bool:
@@ -301,10 +304,7 @@ def tells_cause(reason: str) -> bool:
 def place_in(text: str) -> str:
     """Returns the place at the end of a summary, or an empty string if there is none."""
     match = _PLACE.search(text.rstrip()[-REASON_SIZE_MAX:])
-    if match is None:
-        return ""
-    file, function = match.groups()
-    return f"{file}, in {function}"
+    return match[1] if match else ""
 
 
 def split_error(line: str) -> tuple[str, str]:
@@ -319,6 +319,11 @@ def split_error(line: str) -> tuple[str, str]:
         error_type = match[1] or match[2]
         message = line[match.end() :]
     return error_type, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
+
+
+def bare_message(line: str) -> str:
+    """Returns the message in a summary like `split_error`, but without the place."""
+    return split_error(split_location(line)[0])[1]
 
 
 def summary(error: str) -> str:

@@ -1,13 +1,13 @@
 """Merges similar task failures into groups.
 
 A node uses this module to group the tasks in one page of results. Its clients use it to merge the
-groups of several pages. A failure's place is the file and function that raised the error.
+groups of several pages. A failure's place is the line of code that raised the error.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 
-from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, TaskState
-from taskq.text.error_text import ErrorCause, any_message
+from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, MessageCount, TaskState
+from taskq.text.error_text import ErrorCause, any_message, bare_message
 
 
 def group_of_one(
@@ -41,6 +41,7 @@ def group_of_one(
         began_wall_ms=began_ms,
         workers=[worker_name] if worker_name else [],
         releases=[release] if release else [],
+        messages=[MessageCount(bare_message(cause.line), 1)],
     )
 
 
@@ -52,12 +53,14 @@ class FailureGroups:
 
     def __init__(self) -> None:
         self._groups: dict[tuple[str, str, str], FailureGroup] = {}
+        self._messages: dict[tuple[str, str, str], Counter[str]] = defaultdict(Counter)
 
     def add(self, group: FailureGroup) -> None:
         """Adds a group, and merges it with an existing group if they match."""
         # `any_message` gives the pattern "* (PLACE)", or "" if the place is unknown.
         key_message = any_message(group.place) or group.message
         key = group.name, group.error, key_message
+        self._messages[key].update(dict(group.messages))
         other = self._groups.get(key)
         if other is not None:
             latest = group if group.last_wall_ms > other.last_wall_ms else other
@@ -75,21 +78,26 @@ class FailureGroups:
     def all(self) -> list[FailureGroup]:
         """Returns the groups in the order in which they first appeared.
 
-        A group's name, error and message also serve as its search filter. If several groups would
-        have the same filter, their messages are replaced with patterns that name their places.
+        A group's name, error and message also serve as its search filter. If a message also occurs
+        at another place, it is replaced with a pattern that names the group's place.
         """
-        filter_counts = Counter(_filter_of(group) for group in self._groups.values())
+        place_counts = Counter(
+            (name, error, message)
+            for (name, error, _), messages in self._messages.items()
+            for message in messages
+        )
         groups = []
-        for (_, _, key_message), group in self._groups.items():
-            if filter_counts[_filter_of(group)] > 1:
-                groups.append(group._replace(message=key_message))
-            else:
-                groups.append(group)
+        for key, group in self._groups.items():
+            name, error, key_message = key
+            messages = self._messages[key]
+            is_ambiguous = any(place_counts[name, error, message] > 1 for message in messages)
+            groups.append(
+                group._replace(
+                    message=key_message if is_ambiguous else group.message,
+                    messages=[MessageCount(*pair) for pair in messages.most_common()],
+                )
+            )
         return groups
-
-
-def _filter_of(group: FailureGroup) -> tuple[str, str, str]:
-    return group.name, group.error, group.message
 
 
 def _merge_releases(first: list[str], second: list[str]) -> list[str]:

@@ -1,5 +1,7 @@
 """Texts that taskq parses keep their released wording, and their parsers understand them."""
 
+import re
+
 import pytest
 
 from taskq import Retry
@@ -180,7 +182,7 @@ CASES = [
         error_text.with_location("KeyError: 'tea'", "shop.py", 12, "order"),
         "KeyError: 'tea' (shop.py, line 12, in order)",
         error_text.place_in,
-        "shop.py, in order",
+        "shop.py, line 12, in order",
     ),
 ]
 
@@ -250,7 +252,8 @@ def test_errors_that_wrap_another_error() -> None:
     for phrase, error in errors_by_released_phrase.items():
         text = describe(error)
         assert phrase in text
-        assert error_text.cause_of(text).place == "KeyError at test_parsed_texts.py, in raised"
+        place = error_text.cause_of(text).place
+        assert re.fullmatch(r"KeyError at test_parsed_texts.py, line \d+, in raised", place)
 
 
 @pytest.mark.parametrize(

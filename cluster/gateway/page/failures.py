@@ -159,13 +159,12 @@ def _group_row(group: Failure) -> dict[str, object]:
     """Returns the JSON object for one group."""
     # The browser sends `message` back to select the group's tasks. Errors from one place in the
     # code may have different messages, so prefer the pattern "* (PLACE)", which matches them all.
-    wildcard = any_message(group.place)  # empty if the place is unknown
     return {
         "name": group.name,
         "error": group.error,
-        "message": wildcard or group.message,
+        "message": any_message(group.place) or group.message,
         **error_fields(group.example, "example"),
-        "varied": wildcard != "" and group.message == wildcard,  # the tasks' messages differ
+        "varied": len(group.messages) > 1,
         "workers": group.workers,
         "releases": group.releases,
         "dead": group.dead,

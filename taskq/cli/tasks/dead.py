@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -31,7 +31,9 @@ from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
-from taskq.text.error_text import any_message, cause_of, decisive_error
+from taskq.text.error_text import cause_of, decisive_error
+
+_MESSAGE_COUNT_SHOWN = 10
 
 
 @click.group("dead", cls=CommandGroup)
@@ -177,10 +179,8 @@ def _show_failures(
         if not failures.complete:
             began += " or earlier"
         lines = [latest, began]
-        # `group.place` is the place in the code that raised the errors. If their messages differ,
-        # `group.message` is the wildcard "* (PLACE)", which `any_message` returns.
-        if group.place and group.message == any_message(group.place):
-            lines.insert(0, "the messages differ; this is the latest")
+        if len(group.messages) > 1:
+            lines[:0] = _message_lines(group.messages)
         for title, names in (("releases", group.releases), ("workers", group.workers)):
             if names:
                 # Both lists are truncated at `FAILURE_WORKERS_SHOWN` names.
@@ -196,6 +196,17 @@ def _show_failures(
         )
     if not failures.complete:
         note(f"Only the latest {count_text(failures.seen)} failures were examined; there are more.")
+
+
+def _message_lines(messages: Sequence[tuple[str, int]]) -> list[str]:
+    """Lists the most frequent of a group's different messages, with their counts."""
+    lines = ["the messages differ:"]
+    for message, count in messages[:_MESSAGE_COUNT_SHOWN]:
+        lines.append(f"  {counted(count, 'task')}: {message or '(no message)'}")
+    if others := messages[_MESSAGE_COUNT_SHOWN:]:
+        task_count = sum(count for _, count in others)
+        lines.append(f"  {counted(task_count, 'task')}: {counted(len(others), 'other message')}")
+    return lines
 
 
 @dead_command.command("show")

@@ -153,12 +153,14 @@ def test_an_error_that_is_passed_on_is_grouped_by_its_cause(kind):
             return caught
 
     nested = ExceptionGroup("outer", [ExceptionGroup("inner", [raised(kind("tea"))])])
-    wanted = f"{kind.__name__} at test_failure.py, in raised"
+    line_number = raised(kind("tea")).__traceback__.tb_lineno
+    place = f"test_failure.py, line {line_number}, in raised"
+    wanted = f"{kind.__name__} at {place}"
     refusal = taskq.NoRetry("no")
     refusal.__cause__ = raised(kind("tea"))
     for wrapper in (nested, refusal):
         assert cause_of(describe(raised(wrapper))).example.endswith(f", from {wanted}")
-    of_child = f"taskq.errors.TaskFailed: {kind.__name__}: tea (test_failure.py, line 1, in raised)"
+    of_child = f"taskq.errors.TaskFailed: {kind.__name__}: tea ({place})"
     assert cause_of(of_child).place == wanted
 
 
@@ -168,7 +170,7 @@ def test_an_installed_app_is_no_library():
     with pytest.raises(ValueError, match="Expecting") as raised:
         taskq.App().task(name="load")(names["load"])()
     error = raised.value.with_traceback(raised.tb.tb_next)
-    assert cause_of(describe(error)).place == "tasks.py, in load"
+    assert cause_of(describe(error)).place == "tasks.py, line 2, in load"
 
 
 def test_groups_that_differ_only_in_their_cause_have_different_filters():

@@ -84,26 +84,34 @@ smtp.Refused: {}
 @pytest.mark.parametrize(
     ("error", "kind", "place"),
     [
-        ("E: no (a.py, line 1, in x) (shop (2).py, line 3, in f)", "E", "shop (2).py, in f"),
-        ("AssertionError (shop.py, line 3, in f)", "AssertionError", "shop.py, in f"),
-        ("f.<locals>.Full: no (shop.py, line 3, in f)", "f.<locals>.Full", "shop.py, in f"),
-        ("E: " + "x" * 600 + " (shop.py, line 3, in f)", "E", "shop.py, in f"),
-        (f"E: {STACK}\nE: node failed (shop.py, line 3, in f)", "E", "shop.py, in f"),
-        (TRACEBACK.format("two\nlines: here"), "smtp.Refused", "shop.py, in mail"),
-        (TRACEBACK.format(STACK).replace("\n", "\r\n"), "smtp.Refused", "shop.py, in mail"),
-        (STACK.format("closed\n  at 12:30"), "TypeError", "w.js, in resize"),
-        (STACK.format("x" * 900).replace("\n", "\r\n"), "TypeError", "w.js, in resize"),
-        ("Error\n    at C:\\apps (x86)\\w.js:1:2 {\n  code: 1\n}", "Error", "w.js, in <anonymous>"),
+        (
+            "E: no (a.py, line 1, in x) (shop (2).py, line 3, in f)",
+            "E",
+            "shop (2).py, line 3, in f",
+        ),
+        ("AssertionError (shop.py, line 3, in f)", "AssertionError", "shop.py, line 3, in f"),
+        ("f.<locals>.Full: no (shop.py, line 3, in f)", "f.<locals>.Full", "shop.py, line 3, in f"),
+        ("E: " + "x" * 600 + " (shop.py, line 3, in f)", "E", "shop.py, line 3, in f"),
+        (f"E: {STACK}\nE: node failed (shop.py, line 3, in f)", "E", "shop.py, line 3, in f"),
+        (TRACEBACK.format("two\nlines: here"), "smtp.Refused", "shop.py, line 3, in mail"),
+        (TRACEBACK.format(STACK).replace("\n", "\r\n"), "smtp.Refused", "shop.py, line 3, in mail"),
+        (STACK.format("closed\n  at 12:30"), "TypeError", "w.js, line 12, in resize"),
+        (STACK.format("x" * 900).replace("\n", "\r\n"), "TypeError", "w.js, line 12, in resize"),
+        (
+            "Error\n    at C:\\apps (x86)\\w.js:1:2 {\n  code: 1\n}",
+            "Error",
+            "w.js, line 1, in <anonymous>",
+        ),
         (
             "Error [ERR_X]: no\n    at JSON.parse (<anonymous>)\n    at open (node:fs:5:1)\n"
             "    at get (/a/node_modules/b/c.js:1:1)\n    at async Shop.pay (/a/shop.ts:7:3)",
             "Error",
-            "shop.ts, in Shop.pay",
+            "shop.ts, line 7, in Shop.pay",
         ),
         (
             "java.io.IOException: no\n\tat a.B.pay(B.java:7)",
             "java.io.IOException",
-            "B.java, in a.B.pay",
+            "B.java, line 7, in a.B.pay",
         ),
         ("closed\n  at 12:30", "", ""),
     ],
@@ -132,6 +140,33 @@ def test_one_place_is_one_group_and_its_fields_select_it(error: str, level: int)
         assert desk.machine.ask(CountTasks(error=both.error, message=message)).matched == count
     is_last_frame = desk.status(single.task_id.bytes).reason.startswith("at async")
     assert is_last_frame == (error == STACK and level == 3)
+
+
+@pytest.mark.parametrize("error", [STACK, TRACEBACK, "E: {} (shop.py, line 3, in mail)"])
+def test_each_line_of_a_function_is_a_group_whose_fields_select_only_its_tasks(error: str) -> None:
+    desk = Desk()
+    next_line = error.replace("line 3", "line 4").replace(":12:", ":13:")
+    texts = [error.format(text) for text in ("no card 1", "no card 2", "no address")]
+    for text in [*texts, next_line.format("no address")]:
+        desk.submit(max_retries=0)
+        desk.fail(*desk.claim(), text)
+
+    first, second = added_up(desk.machine.ask(commands.ListFailures(after=b"d")).groups)
+
+    assert first.messages == (("no card #", 2), ("no address", 1))
+    assert second.messages == (("no address", 1),)
+    for group in first, second:
+        selected = desk.machine.ask(CountTasks(error=group.error, message=group.message))
+        assert selected.matched == group.dead
+
+
+def test_a_place_without_a_line_selects_the_whole_function() -> None:
+    desk = Desk()
+    for place in ("line 3, in mail", "line 4, in mail", "line 9, in call"):
+        desk.submit(max_retries=0)
+        desk.fail(*desk.claim(), f"E: no (shop.py, {place})")
+
+    assert desk.machine.ask(CountTasks(message="* (shop.py, in mail)")).matched == 2
 
 
 def test_a_retry_does_not_move_the_beginning_of_a_group() -> None:

@@ -83,6 +83,20 @@ def test_equal_errors_are_counted(broker: Broker, client: Client, taskq: Any) ->
     assert taskq("dead", "list", "--since", "1h").exit_code == 2
 
 
+def test_a_group_lists_its_different_messages(client: Client, taskq: Any) -> None:
+    rare_messages = [f"no {letter}" for letter in "ghijklmnopq"]
+    for message in [*rare_messages, "no card 1", "no card 2"]:
+        dead(client, f"OSError: {message} (shop.py, line 3, in send)")
+    dead(client, "OSError: no paper (shop.py, line 8, in send)")
+
+    varied, uniform = taskq("dead", "list", "--group").stdout.strip().split("\n\n")
+
+    assert "2 tasks: no card #" in varied
+    assert "2 tasks: 2 other messages" in varied
+    assert "--message '* (shop.py, line 3, in send)'" in varied
+    assert "differ" not in uniform
+
+
 def test_more_failures_than_are_examined(fake: Any, taskq: Any) -> None:
     """A broker would need 100,000 tasks for this."""
     group = Failure("shop.send", "ValueError", "no order #", 12_000, 3, NOW, NOW, ID)
