@@ -25,7 +25,7 @@ class Report:
     totals: dict[str, Decimal]
 
 
-@app.task(timeout=60)
+@app.task(run_timeout=60)
 def add_up(table: str, since: date) -> Report:
     """Adds up the rows "day,category,amount" from a day on."""
     totals: dict[str, Decimal] = {}

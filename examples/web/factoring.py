@@ -8,7 +8,7 @@ app = taskq.App(queue="factoring")
 LOOK_COUNT = 100_000
 
 
-@app.task(timeout=600)
+@app.task(run_timeout=600)
 def factor(number: int) -> list[int]:
     """The prime factors of a number from 2, smallest first, by trial division.
 
