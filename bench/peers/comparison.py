@@ -111,9 +111,10 @@ def medians_of(loads: Mapping[str, Callable[[], Figures]], rounds: int) -> dict[
         for name, load in loads.items():
             runs[name].append(load())
             print(f"{name}: {runs[name][-1]['rate']:,.0f}/s", file=sys.stderr)
-    return {name: _summary(some) for name, some in runs.items()}
+    return {name: summary_of(some) for name, some in runs.items()}
 
 
-def _summary(runs: list[Figures]) -> Summary:
+def summary_of(runs: list[Figures]) -> Summary:
+    """Returns the median of each figure, together with the runs."""
     medians = {key: round(median(run[key] for run in runs), 3) for key in runs[0]}
     return {**medians, "runs": [{key: round(run[key], 3) for key in run} for run in runs]}
