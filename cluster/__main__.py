@@ -26,9 +26,9 @@ def main() -> None:
     gc.disable()  # imports make many objects and little garbage
     try:
         import_structlog_without_rich()
-        from taskq.loading import load_core
-
-        load_core()  # `import taskq` leaves this out for `tq-broker`
+        sys.argv[0] = "tq-broker"  # `import taskq` then leaves out the client and the app
+        # All messages must be registered before other modules build their tables from them.
+        import taskq.messages  # noqa: F401
         from cluster import node
     except ImportError as error:
         from taskq.installation import install_command
@@ -39,7 +39,7 @@ def main() -> None:
     gc.freeze()  # later collections skip the objects that the imports created
     gc.enable()
     try:
-        node.main()
+        node.main(prog_name="tq-broker")
     finally:
         drop_unwritten()  # discards output that can no longer be written
 

@@ -1,6 +1,21 @@
 """Imports libraries without the optional parts that a node and its gateway never use."""
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def hidden(name: str) -> Iterator[None]:
+    """Makes a package appear missing during the block, unless it is loaded already."""
+    if name in sys.modules:
+        yield
+        return
+    sys.modules[name] = None  # type: ignore[assignment]  # an import then raises ImportError
+    try:
+        yield
+    finally:
+        del sys.modules[name]
 
 
 def import_structlog_without_rich() -> None:
@@ -9,10 +24,5 @@ def import_structlog_without_rich() -> None:
     structlog uses `rich` for a traceback format that a node never prints. Importing `rich` would
     cost 4 MiB of memory and a tenth of the start-up time.
     """
-    if "rich" in sys.modules:
-        return
-    sys.modules["rich"] = None  # type: ignore[assignment]  # an import then raises ImportError
-    try:
+    with hidden("rich"):
         import structlog  # noqa: F401
-    finally:
-        del sys.modules["rich"]

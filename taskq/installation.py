@@ -8,17 +8,17 @@ because a package index could answer with someone else's package.
 import json
 import shlex
 import sys
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
-from urllib.request import url2pathname
 
 DISTRIBUTION = "taskq-cluster"
 
 
 def install_command(extra: str) -> str:
     """Returns the command that installs the optional dependencies `extra`, such as "broker"."""
+    from importlib import metadata  # Large, and needed only for an error.
+
     try:
         record = metadata.distribution(DISTRIBUTION).read_text("direct_url.json")
     except metadata.PackageNotFoundError:
@@ -28,6 +28,8 @@ def install_command(extra: str) -> str:
 
 def command_from(record: dict[str, Any], extra: str) -> str:
     """Returns the install command for the source in `record`, the content of `direct_url.json`."""
+    from urllib.request import url2pathname  # Large, and needed only for an error.
+
     url = record["url"]
     if "vcs_info" in record:
         vcs = record["vcs_info"]

@@ -52,9 +52,9 @@ ports_log = structlog.get_logger("cluster.gateway.ports")
 Admit = Callable[[str], asyncio.BaseProtocol]
 
 # Runs the module that the first argument names. With `python -m`, a user's module called `cluster`
-# could hide this package.
+# could hide this package. The program's name tells `import taskq` to load no public names.
 _BOOT = (
-    "import gc, runpy, sys; gc.disable(); "
+    "import gc, runpy, sys; gc.disable(); sys.argv[0] = 'tq-gateway'; "
     "from taskq.cli.node_package import import_node_package; import_node_package(); "
     "runpy.run_module(sys.argv.pop(1), run_name='__main__', alter_sys=True)"
 )

@@ -12,6 +12,8 @@ from cluster.lean_imports import import_structlog_without_rich
 if __name__ == "__main__":
     gc.disable()  # imports make many objects and little garbage
     import_structlog_without_rich()
+    # All messages must be registered before other modules build their tables from them.
+    import taskq.messages  # noqa: F401
 
 import asyncio
 import json
@@ -19,12 +21,11 @@ import signal
 import socket
 import sys
 from contextlib import suppress
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 
 from cluster.certificates.errors import CertificatesRefused
-from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.config.groups import Api
 from cluster.gateway.http.admission import OriginCheck
 from cluster.gateway.http.application import Application
@@ -46,6 +47,9 @@ from cluster.logging import set_up_logging
 from cluster.process import bound_memory, loop_factory
 from cluster.watched_files import WatchedFiles
 from taskq.client.runtime.parent import KILL, end_with_parent
+
+if TYPE_CHECKING:
+    from cluster.certificates.port_certificates import PortCertificates
 
 log = structlog.get_logger(__name__)
 
@@ -155,6 +159,9 @@ def _certificates_of(api: Api) -> PortCertificates | None:
     """
     if not (api.enable_tls and api.cert_file and api.key_file):
         return None
+    # Imported only with TLS, because the parser of certificates is large.
+    from cluster.certificates.port_certificates import PortCertificates, PortFiles
+
     files = PortFiles("api", api.cert_file, api.key_file, api.client_ca_file, "client_ca_file")
     return PortCertificates(files, dials=False)
 

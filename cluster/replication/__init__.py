@@ -16,7 +16,11 @@ the node uses it through the class `Replica` in `replica.py`.
 import _socket
 import socket
 
-import pysyncobj  # noqa: F401  # imported now, so that its side effect can be undone below
+from cluster.lean_imports import hidden
+
+# PySyncObj loads `cryptography`, which takes 6 MiB, for its own transport. A node uses another one.
+with hidden("cryptography"):
+    import pysyncobj  # noqa: F401  # imported now, so that its side effect can be undone below
 
 # PySyncObj 0.3.17 replaces `socket.inet_ntop` of the whole process by a function that only works on
 # Windows (`win_inet_pton.py`, whose last line lost its indentation).

@@ -28,21 +28,17 @@ from types import UnionType
 from typing import Any
 from uuid import UUID
 
+from taskq.app.event_format import END_SUFFIX, end_event, event, item_event
 from taskq.app.sending import Addressee
 from taskq.app.server_stop import server_stop
 from taskq.app.values import Value, opened_value
-from taskq.client.display.notation import STATE_WORDS
 from taskq.client.features.talking import TimeLimit
 from taskq.client.handle import BaseHandle
 from taskq.client.output import (
     WAIT_SECONDS,
     Again,
     Follower,
-    Item,
-    Piece,
-    Progress,
     plain_text,
-    step_fields,
 )
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.client.submission import TaskSpec
@@ -59,7 +55,6 @@ from taskq.functions.encryption import opened_output
 from taskq.messages import sealed
 from taskq.messages.output import ReadValues, ValuePage
 from taskq.results import FINAL_STATES, TaskDetails
-from taskq.text.visible import visible_json
 
 log = logging.getLogger(__name__)
 
@@ -72,8 +67,6 @@ ARRIVAL_SECONDS = 5.0
 # Meanwhile, the pause between two reads doubles from the minimum to the maximum.
 _PAUSE_SECONDS_MIN = 0.025
 _PAUSE_SECONDS_MAX = 0.5
-# Appended to the cursor in the id of the `end` event.
-END_SUFFIX = "-end"
 # Separates the two parts of an event id "CURSOR@TASK_ID". A stream can select its task by a unique
 # key, which the task holds only until it ends. The key may thus be gone when the browser
 # reconnects. So if such a response ends early, its last event id includes the task's id.
@@ -83,7 +76,6 @@ _TASK_MARK = "@"
 # event can tell the browser not to reconnect, so a finished stream sets a very long delay instead.
 _RETRY_SOON = b"retry: 1000\n"
 _RETRY_TOMORROW = b"retry: 86400000\n"
-_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 def server_sent_events(
@@ -338,37 +330,3 @@ class _EventStream:
 def _problem(code: str, status: HTTPStatus, detail: str) -> bytes:
     document = {"type": code, "title": status.phrase, "status": status.value, "detail": detail}
     return _RETRY_TOMORROW + event("problem", document)
-
-
-# --- the format -----------------------------------------------------------------------------------
-
-
-def item_event(item: Item) -> bytes:
-    """Returns the event for one item of a task's output stream."""
-    if isinstance(item, Piece):
-        return piece_event(item, text=item)  # A piece is itself a string.
-    if isinstance(item, Progress):
-        return event("progress", {"done": item.done, "of": item.of})
-    if isinstance(item, Again):
-        return event("again", step_fields(item), item.cursor)
-    return event("gap", {}, item.cursor)
-
-
-def piece_event(piece: Piece, text: str) -> bytes:
-    """Returns the event for a piece of output, with `text` as its content."""
-    return event("piece", {"text": text, **step_fields(piece)}, piece.cursor)
-
-
-def end_event(follower: Follower) -> bytes:
-    """Returns the `end` event. The follower must have reached the end of the output."""
-    assert follower.state is not None
-    return event("end", {"state": STATE_WORDS[follower.state]}, follower.cursor + END_SUFFIX)
-
-
-def event(kind: str, data: dict[str, Any], event_id: str | None = None) -> bytes:
-    """Formats one event, with its data as one line of JSON."""
-    id_line = "" if event_id is None else f"id: {event_id}\n"
-    # `visible_json` escapes U+0085 and U+2028, which some clients treat as line breaks.
-    text = f"event: {kind}\n{id_line}data: {visible_json(_JSON.encode(data))}\n\n"
-    # UTF-8 cannot encode a lone surrogate. "backslashreplace" turns it into a valid JSON escape.
-    return text.encode("utf-8", "backslashreplace")

@@ -1,4 +1,5 @@
-"""The names that `taskq` exports, in two parts that are imported at different times.
+"""The names that `taskq` exports, in three parts that are imported at different times.
 
-`import taskq` loads `core`. `deferred` is loaded as a whole when one of its names is first used.
+`import taskq` loads `core`. `deferred` and `worker` are each loaded as a whole when one of their
+names is first used.
 """

@@ -10,8 +10,9 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.config import Config, ConfigError, effective, load_config
+from cluster.config import Config, ConfigError, load_config
 from cluster.config.checks import is_open
+from cluster.config.effective import effective
 from cluster.config.load import load_layers
 from cluster.config.model import groups, keys
 from cluster.config.numbers import format_size, parse_size

@@ -65,7 +65,7 @@ CLOSED = {
 
 # Who may import taskq.worker.
 WORKER_USERS = (
-    *("taskq/worker/", "taskq/public/deferred.py", "taskq/app/", "taskq/cli/"),
+    *("taskq/worker/", "taskq/public/worker.py", "taskq/app/", "taskq/cli/"),
     *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
     *("taskq/testing/runner.py", "taskq/testing/task_call.py"),
 )

@@ -39,7 +39,7 @@ from cluster.gateway.rest.requests import BYTES
 from cluster.gateway.rest.streams import EVENT_STREAM
 from cluster.gateway.rest.talking import NOT_ANSWERED, NewSignal
 from cluster.gateway.upstream.ids import is_repeatable
-from taskq.app.events import END_SUFFIX
+from taskq.app.event_format import END_SUFFIX
 from taskq.client.display.notation import REST, name_in
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode

@@ -20,7 +20,7 @@ from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams
 from cluster.gateway.upstream.broker import Broker, Caller
-from taskq.app.events import END_SUFFIX, end_event, event, item_event, piece_event
+from taskq.app.event_format import END_SUFFIX, end_event, event, item_event, piece_event
 from taskq.client.output import Follower, Item, Piece, place_of, step_fields
 from taskq.commands import Number
 from taskq.errors import TaskqError

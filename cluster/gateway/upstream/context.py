@@ -1,12 +1,14 @@
 """Defines the objects that the gateway passes to its HTTP, gRPC and webhook interfaces."""
 
 import asyncio
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from cluster.certificates.port_certificates import PortCertificates
 from cluster.gateway.upstream.broker import Broker
 from cluster.gateway.upstream.channel import GatewaySettings
 from cluster.watched_files import WatchedFiles
+
+if TYPE_CHECKING:
+    from cluster.certificates.port_certificates import PortCertificates
 
 
 class Context(NamedTuple):

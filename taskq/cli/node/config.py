@@ -32,7 +32,8 @@ def config_command(path: Path | None, example: bool, check: bool, as_json: bool)
     the certificate files, so run it as the broker's user and in the broker's working folder.
     """
     require_broker_packages("config")
-    from cluster.config import effective, load_config
+    from cluster.config import load_config
+    from cluster.config.effective import effective
     from cluster.config.page import example_yaml
 
     if example:

@@ -11,7 +11,7 @@ import os
 import re
 from contextlib import closing
 from datetime import UTC, datetime
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 from click.core import ParameterSource
@@ -34,12 +34,13 @@ from taskq.client.network.credential import RELAY_KEY_VARIABLE
 from taskq.functions.target import WorkerError, parse_target
 from taskq.text.spelling import plain
 from taskq.worker import supervision
-from taskq.worker.executors.calls.workload import Workload
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.executors.runtime.shared_loop import SharedLoop
 from taskq.worker.logs.lines import TextLines, configure
 from taskq.worker.logs.stream import make_streams_sturdy, sturdy_stream
-from taskq.worker.worker import Worker
+
+if TYPE_CHECKING:
+    from taskq.worker.executors.calls.workload import Workload
 
 _PREFIX = "TASKQ_WORKER__"
 # The key under which `ctx.meta` stores the original arguments, for `--reload`.
@@ -253,6 +254,9 @@ def worker_command(
     if reload:
         arguments = [argument for argument in ctx.meta[_ARGUMENTS] if argument != "--reload"]
         raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
+    # Imported late, because the processes that supervise a worker only parse its options.
+    from taskq.worker.worker import Worker
+
     # Ignore TASKQ_URL here, because the app's own URL takes precedence over that variable.
     url = url if on_command_line("url") else None
     # `taskq up` may pass an API key for the outbox relays. Remove the key from the environment, so

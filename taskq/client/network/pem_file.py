@@ -1,7 +1,6 @@
 """Prepares certificate and key files for OpenSSL, which needs the path of a plain PEM file."""
 
 import os
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -30,6 +29,8 @@ def pem_path(path: str | os.PathLike[str], wanted: str) -> Iterator[str]:
             file.write(pem)
             yield f"/proc/self/fd/{descriptor}"
     else:
+        import tempfile  # Imported late, because it loads three libraries for compression.
+
         with tempfile.TemporaryDirectory() as folder:
             copy = Path(folder, "pem")
             copy.write_bytes(pem)

@@ -21,7 +21,7 @@ from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.secret import hosts_of
 from cluster.config import load_config
 from cluster.config_translation import group_of
-from cluster.gateway.grpc.interface import GrpcCertificates
+from cluster.gateway.grpc.certificates import GrpcCertificates
 from cluster.replication.peers.trust import Trust
 from cluster.watched_files import WatchedFiles
 from taskq.cli.node.certs import certs_command

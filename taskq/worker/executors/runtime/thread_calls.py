@@ -5,7 +5,6 @@ nobody needs its result. A pool is *used up* if abandoned calls have all its thr
 """
 
 import asyncio
-import concurrent.futures
 import math
 import threading
 import time
@@ -18,11 +17,10 @@ from typing import Any, cast
 
 from taskq.client.runtime.current_run import current_run
 from taskq.functions.context import TaskContext
+from taskq.workflows.thread_pools import pickles_calls
 
 # An exiting process does not wait for an abandoned call that was cancelled at least this long ago.
 DETACH_SECS = 5.0
-# This thread pool pickles its calls, so they cannot be wrapped. Not every build of Python has it.
-_INTERPRETER_POOL = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
 
 
 class ThreadCall:
@@ -65,7 +63,7 @@ class ThreadCalls:
             executor: Executor | None, func: Callable[..., Any], *args: Any
         ) -> asyncio.Future[Any]:
             pool = executor or self._default_pool
-            if not isinstance(pool, ThreadPoolExecutor) or isinstance(pool, _INTERPRETER_POOL):
+            if not isinstance(pool, ThreadPoolExecutor) or pickles_calls(pool):
                 return run_in_executor(executor, func, *args)
             call = ThreadCall(pool)
             self._calls[call] = None
