@@ -20,11 +20,10 @@ DEFERRED = {
     "taskq.app.graph",
     "taskq.app.publishing",
     "taskq.app.signals",
-    "taskq.client.leases",
-    "taskq.worker",
     "taskq.workflows.coroutines",
     "taskq.workflows.runs.run",
 }
+WORKER = {"taskq.client.leases", "taskq.worker"}
 
 
 def modules_after(program: str) -> set[str]:
@@ -37,7 +36,7 @@ def modules_after(program: str) -> set[str]:
 def test_an_app_loads_the_client_but_no_worker_or_workflow_engine():
     loaded = modules_after(APP + "add.spec(1, 2); hasattr(taskq, '__wrapped__')")
     assert "taskq.client.network.connection" in loaded
-    assert not loaded & {*DEFERRED, "taskq.machine", "cluster", "click", "rich"}
+    assert not loaded & {*DEFERRED, *WORKER, "taskq.machine", "cluster", "click", "rich"}
 
 
 def test_the_help_page_loads_no_command_and_no_client():
@@ -60,12 +59,24 @@ def test_the_help_page_has_the_summary_of_each_command():
     "use",
     [
         "app.worker_functions()",
-        "from taskq import *; assert Signal is taskq.Signal",
-        "assert 'step' in dir(taskq)",
         "assert taskq.workflows.steps.step is taskq.step",
-        "assert typing.get_type_hints(taskq.App.worker)['return'] is taskq.worker.Worker",
         r"assert pickle.loads(b'ctaskq\nGraph\n.') is taskq.Graph",
     ],
 )
-def test_the_first_use_loads_the_deferred_modules(use):
-    assert modules_after(APP + use) >= DEFERRED
+def test_the_first_use_loads_the_deferred_modules_but_no_worker(use):
+    loaded = modules_after(APP + use)
+    assert loaded >= DEFERRED
+    assert not loaded & WORKER
+
+
+@pytest.mark.lengthy
+@pytest.mark.parametrize(
+    "use",
+    [
+        "from taskq import *; assert Signal is taskq.Signal",
+        "assert {'step', 'Worker'} <= set(dir(taskq))",
+        "assert typing.get_type_hints(taskq.App.worker)['return'] is taskq.worker.Worker",
+    ],
+)
+def test_using_the_worker_or_all_names_loads_everything(use):
+    assert modules_after(APP + use) >= DEFERRED | WORKER

@@ -47,11 +47,13 @@ BROKER_MODULES = {
 # 1. Read the parameters from the last argument, which is a JSON list.
 # 2. Append `path` to `sys.path` if `extend` is true. Otherwise replace `sys.path` with `path`.
 # 3. Import taskq and call `gc.freeze`, so that garbage collection skips taskq's modules.
+#    Under the name `tq-broker`, that import loads neither the client nor the app.
 # 4. Call the function in `child.py` that `entry` names.
 _BOOT = (
     "import gc, json, sys; gc.disable(); "
     "extend, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
     "sys.path[:] = (sys.path if extend else []) + path; "
+    "sys.argv[0] = 'tq-broker' if entry == 'broker' else sys.argv[0]; "
     "from taskq.cli.local import child; "
     "gc.freeze(); gc.enable(); "
     "getattr(child, entry)(parent, arguments, scratch)"
