@@ -84,6 +84,7 @@ PARTS = (
     _table("speed", "one-at-a-time", 1, speed.one_at_a_time),
     _table("speed", "catch-up", 2, speed.catch_up),
     _table("speed", "imports", 0.5, speed.imports),
+    _table("speed", "idle", 0.5, speed.idle),
     Part("further", "bench.peers --further", 3, "peers", {"part": "further"}, alone.further),
     Part("loads", "bench", 3.5, "results", {}, alone.loads),
     _whole("overload", 9, overload.lines),

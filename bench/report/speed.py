@@ -144,6 +144,17 @@ def imports(row: Row) -> Iterator[Line]:
         yield compared_line(what, row["figures"], key, form)
 
 
+def idle(row: Row) -> Iterator[Line]:
+    yield compared_line(
+        "memory (PSS) of an idle `taskq up` with the README's app and four pool processes",
+        row["figures"],
+        "total_mib",
+        "{total_mib:.0f} MiB (supervisor {supervisor_mib:.0f}, broker {broker_mib:.0f},"
+        " gateway {gateway_mib:.0f}, worker {worker_mib:.0f})",
+        quantity="memory",
+    )
+
+
 LINES = {
     "aged": aged,
     "batches-10k": large_batches,
@@ -154,6 +165,7 @@ LINES = {
     "children": children,
     "loop": loop,
     "imports": imports,
+    "idle": idle,
 }
 
 

@@ -13,6 +13,7 @@ from bench.report.record import circumstances, finish
 from bench.report.speed import print_figures
 from bench.speed import clusters, programs
 from bench.speed.catch_up import catch_up
+from bench.speed.idle import idle
 from bench.speed.one_at_a_time import one_at_a_time
 from bench.speed.plan import Plan
 from bench.workflows import systems
@@ -21,6 +22,7 @@ from bench.workflows.tables import TEMPORAL
 # The benchmarks by name, ordered from the quickest to the slowest.
 _PARTS = {
     "imports": programs.imports,
+    "idle": idle,
     "loop": programs.loop,
     "one-at-a-time": one_at_a_time,
     "asks": programs.asks,

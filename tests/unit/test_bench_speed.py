@@ -35,6 +35,11 @@ def large(rate: float, written: float) -> Row:
     )
 
 
+def idle(worker_mib: float) -> Row:
+    others = {"supervisor_mib": [40.0], "broker_mib": [50.0], "gateway_mib": [70.0]}
+    return summary(total_mib=[160 + worker_mib], worker_mib=[worker_mib], **others)
+
+
 # For each part: its figures, a text of its line, and its ratio to the earlier version.
 CASES = {
     "aged": (
@@ -99,6 +104,11 @@ CASES = {
         },
         "51 ms",
         "0.51 x the time",
+    ),
+    "idle": (
+        {"taskq": idle(worker_mib=140), OLD: idle(worker_mib=240)},
+        "300 MiB (supervisor 40, broker 50, gateway 70, worker 140)",
+        "0.75 x the memory",
     ),
 }
 
