@@ -163,10 +163,10 @@ export function formatDuration(ms) {
   return parts.slice(0, 2).join(" ");
 }
 
-// Formats a duration in its largest unit only, for tables.
+// Formats a duration as a whole number of its largest unit, for tables.
 export function formatBriefDuration(ms) {
   const [amount, unit] = formatDuration(ms).split(" ");
-  return unit ? `${amount} ${unit}` : amount;
+  return `${Math.floor(amount)}\u00a0${unit}`;
 }
 
 // Returns the relative width of a bar for a duration. The scale is logarithmic, so that a run of

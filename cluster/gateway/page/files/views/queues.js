@@ -16,6 +16,7 @@ import {
 import { legend, plot, sparkline } from "../parts/plot.js";
 import {
   atLeast,
+  countInDigits,
   countOrDash,
   dash,
   formatCount,
@@ -23,7 +24,6 @@ import {
   formatRate,
   joinPresent,
   joinWords,
-  pluralize,
   shorten,
   shortText,
   timeElement,
@@ -106,10 +106,11 @@ export function queueTable(page, queues, sortUrl = null) {
 // Says why the rates in the table may be incomplete. Returns nothing to draw if they are complete.
 function recordingNote(page, minuteCount) {
   const shortHistory =
-    "Rates and failed runs are of whole minutes; " +
-    `${minuteCount} of the last hour ${pluralize(minuteCount, "is", "are")} recorded.`;
+    `Rates and failed runs cover the ${countInDigits(minuteCount, "minute")} ` +
+    "recorded in the last hour.";
   const sentences = [
-    minuteCount < FULL_HOUR_MINUTES && shortHistory,
+    minuteCount === 0 && "Rates and failed runs appear after the first whole minute.",
+    minuteCount > 0 && minuteCount < FULL_HOUR_MINUTES && shortHistory,
     mayHaveUnrecordedQueues(page) && UNRECORDED_NOTE,
   ];
   const text = joinPresent(sentences, " ");

@@ -115,8 +115,7 @@ function problemText(schedule) {
 }
 
 function nextRuns(schedule, now) {
-  const elements = timeSeries(schedule.next_wall_ms, now);
-  const times = elements.map((time, index) => [index > 0 && " · ", time]);
+  const times = timeSeries(schedule.next_wall_ms, now);
   return h("div", { class: "next" }, h("small", {}, "Next"), times.length > 0 ? times : dash());
 }
 
