@@ -32,9 +32,8 @@ _LEVELS_PER_COMPARISON = 8
 # At most this many characters of a string are checked. Dates, ids and durations are all shorter.
 _PARSED_LENGTH_MAX = 100
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
-# Maps a JSON type to the other schema types that accept its values. As in Python, a boolean is also
-# an integer.
-_WIDER = {"boolean": ("integer", "number"), "integer": ("number",)}
+# Maps a JSON type to the other schema types that accept its values.
+_WIDER = {"integer": ("number",)}
 
 # Limits that keep error messages and descriptions of types short.
 NAME_LENGTH_MAX = 60  # characters of a name or an enum value
@@ -120,7 +119,7 @@ def _kinds_of(schema: JsonSchema) -> list[str]:
 def _wrong_kind(schema: JsonSchema, data: object) -> Mismatch | None:
     """Checks the keywords `enum` and `type`. Returns the mismatch, if any."""
     if "enum" in schema:
-        if data in schema["enum"]:
+        if any(_is_same(data, value) for value in schema["enum"]):
             return None
         return Mismatch(f"must be {' or '.join(_values_of(schema))}"[:_SHOWN_LENGTH_MAX])
     allowed_kinds = _kinds_of(schema)
@@ -131,6 +130,11 @@ def _wrong_kind(schema: JsonSchema, data: object) -> Mismatch | None:
     alternatives = map(_with_article, allowed_kinds)
     # Name the format if there is one: "must be a valid date" helps more than "must be a string".
     return _format_mismatch(schema) or Mismatch(f"must be {' or '.join(alternatives)}")
+
+
+def _is_same(data: object, value: object) -> bool:
+    """Compares as JSON does, in which `true` is not 1."""
+    return data == value and isinstance(data, bool) == isinstance(value, bool)
 
 
 def _with_article(kind: str) -> str:

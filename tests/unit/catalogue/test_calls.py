@@ -307,7 +307,13 @@ MODELS += [Keyed, Tagged, Address, Aliased, Parsed, Name, pydantic.RootModel[lis
 @pytest.mark.parametrize("kind", SIMPLE + MODELS)
 def test_all_that_a_worker_can_read_is_accepted(kind):
     function, shape, readable = function_of(task_of(kind)), Shapes((str,)).of(kind), []
+    # A worker reads `true` as the number 1, but a node accepts it only as a boolean.
+    takes_booleans = "boolean" in json.dumps(
+        [function.arguments["value"].schema, function.definitions]
+    )
     for data in DATA:
+        if "true" in json.dumps(data) and not takes_booleans:
+            continue
         with suppress(Mismatch):
             shape.read(data)
             readable.append(data)
@@ -323,6 +329,13 @@ def test_all_that_a_worker_can_read_is_accepted(kind):
         (int, {}, "value: is a required argument of f"),
         (int, {"valeu": 1}, "valeu: unknown argument; those of f are: value"),
         (int | None, {"value": "1"}, "value: must be an integer or null"),
+        (int, {"value": True}, "value: must be an integer"),
+        (float, {"value": False}, "value: must be a number"),
+        (list[int], {"value": [1, True]}, "value[1]: must be an integer"),
+        (Literal[0, 1], {"value": True}, "value: must be 0 or 1"),
+        (Literal[True], {"value": 1}, "value: must be true"),
+        (timedelta, {"value": True}, "value: must be a valid duration"),
+        (Address, {"value": {"city": "", "floor": True}}, "value.floor: must be a number"),
         (date, {"value": "2027-02-30"}, "value: must be a valid date"),
         (list[Line] | None, {"value": [{}]}, "value[0].item: is required"),
         (Line, {"value": {"item": "", "size": "m"}}, 'value.size: must be "s" or "l"'),
@@ -416,3 +429,9 @@ def test_any_definition_is_followed_or_refused():
             queues.append(finish(function.spec(named, {})).command().queue)
     assert set(queues) == {"shop"}
     assert "x-taskq" not in finish(document.text("")).decode()
+
+
+@pytest.mark.parametrize("kind", [bool, int | bool, Literal[True, "auto"], object])
+def test_a_boolean_is_accepted_where_the_type_has_booleans(kind):
+    payload = called(task_of(kind), {"value": True}).payload
+    assert json.loads(payload)["kwargs"]["value"] is True
