@@ -571,6 +571,11 @@ class WorkerView(NamedTuple):
     release: Release = ""
     retired: Annotated[Flag, "true: `taskq up` replaces it, and it only finishes its tasks"] = False
     deploy_error: Annotated[Words, "why `taskq up` could not replace it; empty: no failure"] = ""
+    shutdown_timeout_ms: Annotated[
+        int | None,
+        Maybe(Duration(0, DURATION_MS_MAX)),
+        "how long it waits for its tasks when it is stopped; nil: not reported",
+    ] = None
 
 
 class WorkerPage(NamedTuple):

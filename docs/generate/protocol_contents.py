@@ -23,7 +23,7 @@ LEADING_MESSAGES = {
     "workers": (
         "RegisterWorker ClaimTask Heartbeat ExtendLease TaskResult TaskResults Ack Nack RunAgain"
         " RetryAfter ReturnTasks CancelRequested DeregisterWorker ListWorkers StopWorker"
-        " ReportDeploy"
+        " ReportDeploy ReportShutdownTimeout"
     ),
     "queues": (
         "ListQueues CreateQueue PutQueue PauseQueue ResumeQueue PurgeQueue DeleteQueue"
@@ -32,6 +32,7 @@ LEADING_MESSAGES = {
     "search": (
         "SearchTasks CountTasks ListTasks FindTasks DescribeTask ExplainTasks"
         " ExplainQueues ListUnknownTasks ListWaits ListFailures ListDead RedriveDead DeleteDead"
+        " PreviewActions"
     ),
     "workflows": "LoadSteps PutSteps Wait Restart ReadSteps RedriveFrom RedriveKeepingKeys",
     "flow-control": "PutLimit ListLimits DeleteLimit CloseLimit",

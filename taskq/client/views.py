@@ -200,6 +200,8 @@ class WorkerStatus:
     - `release`: as in `TaskAttempt`.
     - `retired`: whether `taskq up` replaces it. It then only finishes its tasks.
     - `deploy_error`: why the last reload of `taskq up` could not replace it, or an empty string.
+    - `shutdown_timeout`: how many seconds it waits for its running tasks when it is stopped, or
+      None if it has not reported that.
     """
 
     id: str
@@ -217,6 +219,7 @@ class WorkerStatus:
     release: str = ""
     retired: bool = False
     deploy_error: str = ""
+    shutdown_timeout: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ from taskq.machine.live.worker import (
     heartbeat,
     register_worker,
     report_deploy,
+    report_shutdown_timeout,
     stop_worker,
 )
 from taskq.machine.reads import queries
@@ -89,6 +90,7 @@ HANDLERS: dict[type, Handler] = {
     commands.DeleteDead: delete_dead,
     actions.ActOnIds: act_on_ids,
     actions.StopWorker: stop_worker,
+    actions.ReportShutdownTimeout: report_shutdown_timeout,
     commands.Advance: advance,
     commands.Configure: configure,
     commands.Retain: retain,

@@ -23,6 +23,7 @@ from taskq.messages.search import (
     Since,
     Until,
 )
+from taskq.messages.steps import STEP_NAME_SIZE_MAX
 from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
     NEXT_PAGE,
@@ -30,9 +31,12 @@ from taskq.results import (
     U63,
     Count,
     Cursor,
+    Done,
+    DurationMs,
     Flag,
     OfState,
     Repeated,
+    Short,
     TaskId,
     TaskName,
     Total,
@@ -201,6 +205,81 @@ class ActOnIds(NamedTuple):
     versions: Annotated[list[int], ListOf(Int(0, U63), ACT_COUNT_MAX)] = []
     as_of_wall_ms: AsOf = 0
     by_state: Flag = False
+
+
+class Intent(NamedTuple):
+    """An action that an operator considers for one task."""
+
+    task_id: TaskId
+    action: ActionName
+    step: Annotated[
+        str | None,
+        Maybe(Text(STEP_NAME_SIZE_MAX)),
+        "makes a `redrive` a RedriveFrom with this step; nil: a plain redrive",
+    ] = None
+    keeps_keys: Annotated[Flag, "true: with `step`, it is a RedriveKeepingKeys"] = False
+
+
+class Preview(NamedTuple):
+    """What would become of an intent, and what else the action would affect."""
+
+    reason: Annotated[Short, "as in SkippedTask; empty: the action would be accepted"]
+    message: Annotated[Words, "the reason as human-readable text"] = ""
+    is_workflow: Annotated[Flag, "true: the task is a workflow that has begun"] = False
+    is_child: Annotated[Flag, "true: a workflow has submitted the task"] = False
+    has_undos: Annotated[Flag, "true: the task has pending undos"] = False
+    instead: Annotated[
+        bytes | None, Maybe(Id()), "the dead ancestor to redrive instead of the task; nil: none"
+    ] = None
+    instead_name: Annotated[TaskName, "the name of that ancestor"] = ""
+
+
+class Previews(NamedTuple):
+    """The previews of some intents."""
+
+    previews: Annotated[
+        list[Preview], ListOf(Record(Preview), ACT_COUNT_MAX), "one for each intent, in their order"
+    ]
+    wall_ms: Now
+
+
+@message(
+    0x79,
+    Sort.READ,
+    role=Role.PRODUCER,
+    reply=Previews,
+    scope=By.ANSWER,
+    listing=True,
+    since=7,
+)
+class PreviewActions(NamedTuple):
+    """Returns whether actions on tasks would be accepted now, without carrying them out.
+
+    Each intent is judged as if it were the only one.
+    """
+
+    intents: Annotated[list[Intent], ListOf(Record(Intent), ACT_COUNT_MAX, 1), "the actions"]
+    by_id: Annotated[Flag, "true: as for plain `task_ids`; false: as for a filter"] = False
+    stale: Stale = False
+
+
+@message(
+    0x7A,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Done,
+    scope=By.WORKER,
+    since=7,
+    weight=1,
+)
+class ReportShutdownTimeout(NamedTuple):
+    """Reports how long a worker waits for its running tasks when it is stopped.
+
+    The report is kept with the worker's registration. It is ignored if the worker is unknown.
+    """
+
+    worker_id: WorkerId
+    timeout_ms: Annotated[DurationMs, "after this time, it releases its unfinished tasks"]
 
 
 class Stopping(NamedTuple):

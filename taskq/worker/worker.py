@@ -42,7 +42,13 @@ from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
 from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
-from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.limits import (
+    DEAD_WORKER_INTERVALS,
+    DURATION_MS_MAX,
+    HEARTBEAT_TOKEN_COUNT_MAX,
+    WORKER_NAME_SIZE_MAX,
+)
+from taskq.messages.actions import ReportShutdownTimeout
 from taskq.messages.output import WriteOutput, WriteValues
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.primitives.tracebacks import hides_variables
@@ -425,12 +431,22 @@ class Worker:
             await reporter.report()  # The declaration below depends on the reported machine.
             self._keeper.spawn(reporter.run())
         client = self._uplink.client
+        if client is not None:
+            self._keeper.spawn(self._report_shutdown_timeout(client))
         if self._schedules is not None and client is not None:
             worker_id = self._uplink.worker_id
             deploy = Deploy(
                 client.call, self._schedules, self._catalogue, worker_id, self.queues, began
             )
             await deploy.run_until(self._life_cycle.ending)
+
+    async def _report_shutdown_timeout(self, client: AsyncClient) -> None:
+        """Tells the cluster how long a stop waits for tasks, so that operators can see it."""
+        timeout_ms = round(min(max(self._timing.shutdown_secs, 0) * 1000, DURATION_MS_MAX))
+        try:
+            await client.call(ReportShutdownTimeout(self._uplink.worker_id, timeout_ms))
+        except TaskqError as error:  # A cluster below feature level 7 refuses the report.
+            _log.debug("The shutdown timeout was not reported: %s", error)
 
     def _awaits(self, token: int, task_id: bytes) -> bool:
         return self._executor.blocked.awaits(token, task_id)

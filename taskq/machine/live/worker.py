@@ -36,7 +36,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.view import View
 from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import shown
-from taskq.messages.actions import Stopping, StopWorker
+from taskq.messages.actions import ReportShutdownTimeout, Stopping, StopWorker
 from taskq.results import Done, HeartbeatReply, Registered
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class Workers:
             self.by_id[worker_id] = Worker(worker_id, elapsed=0, wall=0).decode(record)
         self._ids = list(self.by_id)  # sorted
         # For each dead worker, the commands that would restore its registration.
-        self.lapsed: dict[bytes, list[RegisterWorker | StopWorker]] = {}
+        self.lapsed: dict[bytes, list[RegisterWorker | ReportShutdownTimeout | StopWorker]] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
         self._deadlines = DeadlineHeap(self.by_id)
@@ -183,6 +183,8 @@ class Workers:
             self.lapsed[worker.id] = [
                 RegisterWorker(worker.id, worker.name, worker.concurrency, interval_ms)
             ]
+            if worker.shutdown_ms is not None:
+                self.lapsed[worker.id].append(ReportShutdownTimeout(worker.id, worker.shutdown_ms))
             if worker.stopping:
                 self.lapsed[worker.id].append(StopWorker(worker.id))
         self.remove(state, worker)
@@ -287,6 +289,15 @@ def report_deploy(state: State, command: ReportDeploy) -> Done:
         worker.node_id = command.node_id
         worker.retired = command.retired
         worker.deploy_error = command.deploy_error
+        state.workers.changed(worker)
+    return Done()
+
+
+def report_shutdown_timeout(state: State, command: ReportShutdownTimeout) -> Done:
+    """Records how long a worker waits for its running tasks when it is stopped."""
+    worker = state.workers.find(command.worker_id)
+    if worker is not None:
+        worker.shutdown_ms = command.timeout_ms
         state.workers.changed(worker)
     return Done()
 

@@ -519,6 +519,7 @@ def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = No
             release=worker.release,
             retired=worker.retired,
             deploy_error=worker.deploy_error,
+            shutdown_timeout_ms=worker.shutdown_ms,
         )
         views.append(view)
     more = len(ids) > command.limit

@@ -51,6 +51,7 @@ class Worker:
         "release",
         "retired",
         "seen_ms",
+        "shutdown_ms",
         "stopping",
     )
 
@@ -72,6 +73,8 @@ class Worker:
         self.node_id = ""  # the node on its machine; empty if one machine runs all nodes
         self.retired = False  # it is being replaced, and only finishes its tasks
         self.deploy_error = ""  # why its replacement did not start; empty if none has failed
+        # How long it waits for its tasks when it is stopped, if it has reported that (level 7).
+        self.shutdown_ms: int | None = None
         self.claims: dict[int, Claim] = {}  # the claims that it may resend, by number
         self.holding: dict[int, Claim] = {}  # the claims that still have leases, by number
         self.leased = 0  # the total number of its leases
@@ -103,9 +106,11 @@ class Worker:
         usage = self.cpu_permille, self.memory_size
         # Newer fields are stored only when set, so that lower feature levels keep their format.
         newer: list[object]
-        if self.node_id or self.retired or self.deploy_error:
+        if self.node_id or self.retired or self.deploy_error or self.shutdown_ms is not None:
             deploy = self.node_id, self.retired, self.deploy_error
             newer = [self.stopping, self.is_script, self.release, *deploy]
+            if self.shutdown_ms is not None:
+                newer.append(self.shutdown_ms)
         elif self.release:
             newer = [self.stopping, self.is_script, self.release]
         elif self.stopping or self.is_script:
@@ -127,6 +132,7 @@ class Worker:
             self.node_id = fields[12]
             self.retired = fields[13]
             self.deploy_error = fields[14]
+        self.shutdown_ms = fields[15] if len(fields) > 15 else None
         return self
 
 

@@ -13,7 +13,7 @@ from cluster.gateway.rest.openapi import fixed_fields, openapi
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import catalogue, flow, mailbox, needed, output, schedules, steps
+from taskq.messages import actions, catalogue, flow, mailbox, needed, output, schedules, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -47,6 +47,8 @@ LEFT_OUT = {
     schedules.DeclareWorker: "DeclareRelease, for the workers of a Python app",
     schedules.ReviewWorker: "it belongs to DeclareWorker",
     commands.ReportDeploy: "only the workers of `taskq up` send it",
+    actions.PreviewActions: "it serves the web UI; an action itself reports what it skips",
+    actions.ReportShutdownTimeout: "only the workers of a Python app send it",
     commands.ListUnknownTasks: "it serves the web UI; ExplainQueues gives the cause for a queue",
     output.WriteValues: "`values` in the body of a write",
     commands.CreateQueue: "PutQueue without caps",

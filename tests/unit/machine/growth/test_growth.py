@@ -175,6 +175,8 @@ ROWS = {
     "Heartbeat": lambda w: c.Heartbeat(WORKER, [w.lease()[1]]),
     "RegisterWorker": lambda w: c.RegisterWorker(w.new_id(), "", 1, DAY),
     "ReportDeploy": lambda w: c.ReportDeploy(w.one("worker"), "node1"),
+    "ReportShutdownTimeout": lambda w: actions.ReportShutdownTimeout(w.one("worker"), 60_000),
+    "PreviewActions": lambda w: actions.PreviewActions([actions.Intent(w.one("dead"), "redrive")]),
     "StopWorker": lambda w: actions.StopWorker(w.one("worker")),
     "DeregisterWorker": lambda w: c.DeregisterWorker(w.take("worker")),
     "CancelTask": lambda w: c.CancelTask(w.take("later")),
