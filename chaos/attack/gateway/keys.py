@@ -148,6 +148,7 @@ async def small_role(scene: Scene, tries: Tries) -> None:
 def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
     """A valid body for each action of the page."""
     named, of_queue, of_task = {"name": queue}, {"queue": queue}, {"task": task_id}
+    redrive = {"task_id": task_id, "step": "", "as_of": 1, "key": "click"}
     bodies = {
         "tasks": {"action": "delete", "task_ids": [task_id], "state": "dead", "as_of": 1},
         "stop_worker": {"worker_id": worker_id},
@@ -155,11 +156,12 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         "cancel": of_task,
         "signal": {**of_task, "name": "approved", "key": "click"},
         "run_again": {**of_task, "kwargs": "{}", "key": "click"},
-        "redrive_from": {"task_id": task_id},
-        "redrive_keeping_keys": {"task_id": task_id},
-        **dict.fromkeys(("pause_schedule", "resume_schedule", "trigger_schedule"), named),
+        "redrive_from": redrive,
+        "redrive_keeping_keys": redrive,
+        **dict.fromkeys(("pause_schedule", "resume_schedule"), named),
+        "trigger_schedule": {**named, "key": "click"},
         **dict.fromkeys(("block", "unblock"), named),
-        "put_limit": {**named, "concurrency": 1},
+        "change_limit": {**named, "concurrency": 1},
         "close_limit": {**named, "pause": 600},
         "weigh_lane": {"lane": queue, "weight": 2},
     }

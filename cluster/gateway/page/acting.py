@@ -15,7 +15,9 @@ import structlog
 
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of
+from cluster.gateway.rest.repeats import id_of_key
 from taskq.errors import ErrorCode, TaskqError
+from taskq.messages.roles import may_send
 from taskq.registry import MESSAGE_OF, Role
 
 audit = structlog.get_logger("audit")
@@ -28,11 +30,13 @@ Action = Callable[[Asker, Params], Awaitable[dict[str, object]]]
 def command_action(shape: type) -> Action:
     """Returns an action that sends one command of the class `shape`.
 
-    The action's parameters are the same as in the REST API.
+    The action's parameters are the same as in the REST API. The command must only set a state, so
+    that a repeat does no harm.
     """
 
     async def act(asker: Asker, params: Params) -> dict[str, object]:
-        await audited(asker, command_of(shape, params), params)
+        fields = {name: value for name, value in params.items() if name != "key"}
+        await audited(asker, command_of(shape, fields), fields)
         return {}
 
     return act
@@ -54,6 +58,24 @@ async def audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
         raise
     audit.info(command_info.name, **fields, outcome="done")
     return reply
+
+
+async def require_role(asker: Asker, shape: type) -> None:
+    """Raises Problem if the user may not send a command, before any query that prepares it."""
+    role, _ = await asker.rights()  # the role is empty if authentication is off
+    command_info = MESSAGE_OF[shape]
+    # A worker's key may submit tasks, but it may not use the web UI.
+    if role and (role == "worker" or not may_send(role, command_info)):
+        text = f"this action needs the role {command_info.role.value}"
+        raise Problem(403, ErrorCode.PERMISSION_DENIED, text)
+
+
+def repeat_id(params: Params) -> bytes:
+    """Returns the id by which the cluster recognizes a repeat of a confirmed action.
+
+    It is derived from the parameter `key`, which a dialog keeps until it knows the outcome.
+    """
+    return id_of_key("/page", text_of(params, "key"))
 
 
 def text_of(params: Params, name: str) -> str:

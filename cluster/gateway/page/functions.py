@@ -98,6 +98,7 @@ def shown_function(function: PublishedFunction) -> dict[str, object]:
     return {
         "queue": function.queue,
         "summary": function.summary,
+        "refuses_clear": function.refuses_clear,
         "arguments": argument_rows,
         "result": type_text(function.result, function.definitions),
         "options": list(options.items()),

@@ -3,7 +3,7 @@
 from uuid import UUID
 
 from cluster.gateway.http.problem import BadRequest, Problem
-from cluster.gateway.page.acting import Action, Params, audited, text_of
+from cluster.gateway.page.acting import Action, Params, audited, require_role, text_of
 from cluster.gateway.page.asking import Asker, command_of, id_of
 from cluster.gateway.page.functions import EDITED_LENGTH_MAX, new_task, paced
 from cluster.gateway.rest.functions import signal_check
@@ -57,9 +57,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     The parameters include the fields from `functions.again_form`. `key` is an idempotency key, so a
     repeated request submits no second task.
     """
-    role, _ = await asker.rights()  # the role is empty if authentication is off
-    if role not in ("", "producer", "admin"):
-        raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
+    await require_role(asker, Enqueue)
     details = await asker.act(DescribeTask(id_of(text_of(params, "task")), EDITED_LENGTH_MAX))
     original = details.tasks[0]
     function = read_function(

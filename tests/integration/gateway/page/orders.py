@@ -153,9 +153,9 @@ def at_work(url: str) -> Iterator[SimpleNamespace]:
 
 
 @contextmanager
-def working(app: taskq.App, queues: Sequence[str] = ()) -> Iterator[None]:
+def working(app: taskq.App, queues: Sequence[str] = (), **options: Any) -> Iterator[None]:
     """Runs a worker for the app in a thread during the block."""
-    worker = app.worker(queues, executor="thread")
+    worker = app.worker(queues, executor="thread", **options)
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_until_complete, args=(worker.serve(),))
     thread.start()

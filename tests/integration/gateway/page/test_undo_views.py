@@ -131,7 +131,8 @@ def test_a_dead_workflow_lists_its_redrives_and_can_keep_its_keys(shop):
     assert options == [("report", False), ("mail", False), ("report", True)]
     assert choices[1]["consequences"] == "repeats finished work: mail. It keeps: nothing."
 
-    asked = {"task_id": choices[2]["task_id"], "step": choices[2]["step"]}
+    asked = {"task_id": choices[2]["task_id"], "step": choices[2]["step"], "key": "click"}
+    asked["as_of"] = task_view["task"]["as_of"]
     asking(shop, lambda client: ACTIONS["redrive_keeping_keys"](asker_of(client), asked))
     assert shop.play(handle) == "COMPLETED: mail tidy report tidy"
     assert len(shop.keys_of("report")) == 1
@@ -141,4 +142,5 @@ def test_a_dead_workflow_lists_its_redrives_and_can_keep_its_keys(shop):
 def test_the_dialog_of_a_step_gets_the_consequences_of_its_redrive(shop):
     asked = {"id": str(dead_mailing(shop).id), "step": "report"}
     answer = asking(shop, lambda client: SCANS["redrive"](asker_of(client), asked))
-    assert answer == {"consequences": "repeats finished work: nothing. It keeps: mail."}
+    assert answer["consequences"].startswith("repeats finished work: nothing. It keeps: mail.")
+    assert "only if no undo has reversed" in answer["consequences"]

@@ -10,7 +10,6 @@ const VIEW_TIMEOUT_MS = 12_000;
 const ACTION_TIMEOUT_MS = 40_000;
 
 const NOT_RESPONDING = "This node is not responding.";
-const OUTCOME_UNKNOWN = "This node did not answer. The last request may have been carried out.";
 
 // An error response. `status` is its HTTP status.
 class Refused extends Error {
@@ -18,8 +17,12 @@ class Refused extends Error {
     super(asSentence(problem.detail ?? "The node refused the request"));
     this.status = status;
     this.code = problem.type ?? "";
+    this.isInconclusive = problem.unknown === true || status === 500;
   }
 }
+
+// An action was sent, but has got no answer. It may have been carried out, or may still be.
+export class OutcomeUnknown extends Error {}
 
 function asSentence(text) {
   const hasFullStop = /[.!?]$/.test(text);
@@ -43,7 +46,9 @@ export async function sendAction(name, body) {
   try {
     return await send("POST", `act/${name}`, body);
   } catch (error) {
-    throw error instanceof Refused ? error : new Error(OUTCOME_UNKNOWN);
+    if (!(error instanceof Refused)) throw new OutcomeUnknown("This node did not answer.");
+    if (error.isInconclusive) throw new OutcomeUnknown("The cluster did not answer.");
+    throw error;
   }
 }
 

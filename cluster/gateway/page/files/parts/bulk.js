@@ -2,12 +2,13 @@
 //
 // For a filter, the tasks are counted first, and the dialog shows that count. The action carries
 // the time of the count, so the cluster leaves alone any task that arrives or starts to match after
-// it.
+// it. A preview then finds the tasks that the action would skip, and the dialog leaves them out.
 
 import { navigate, taskUrl } from "./address.js";
-import { fetchScanPage, sendAction } from "./ask.js";
+import { fetchScanPage, OutcomeUnknown, sendAction } from "./ask.js";
 import { own } from "./dom.js";
 import { button } from "./pieces.js";
+import { Preview } from "./preview.js";
 import { formatExamined } from "./scan.js";
 import {
   capitalize,
@@ -68,22 +69,10 @@ const LIKELY_ACTIONS = { dead: "redrive", retrying: "run_now", scheduled: "run_n
 // A question lists at most this many states.
 const LISTED_STATE_COUNT_MAX = 4;
 
-// Warnings that are appended to the text of a question.
-const RUNNING_WARNING = " A running task is asked to stop, and may still run to completion.";
-const PURGE_WARNING =
-  " Workflows end with their children, and cannot undo their steps." +
-  " Those with undos pending are asked to stop instead, and run them.";
-export const DELETES_CHILDREN_WARNING =
-  " The children of workflows are deleted too, even dead letters.";
-const DROPS_UNDOS_WARNING =
-  " Pending undos of workflows are dropped. To run them, cancel those workflows first.";
-const KEEP_ARGS_WARNING =
-  " Cancelled and expired tasks run again only if they have the option keep_args.";
-export const CHILD_WARNING =
-  " The child of a workflow runs again even if the workflow has ended, for example with a refund.";
-const CHILDREN_WARNING =
-  CHILD_WARNING + " It is skipped if its reason says that the workflow has dealt with the failure.";
+// One request acts on at most this many selected tasks.
+const BATCH_COUNT_MAX = 200;
 
+const RUNNING_WARNING = " A running task is asked to stop, and may still run to completion.";
 const LOST_RESPONSE_NOTE =
   "An answer of the cluster was lost. " +
   "More tasks may have been changed, also among the skipped ones.";
@@ -110,18 +99,56 @@ export function confirmForFilter(page, action, filter, options = {}) {
 // Asks whether to act on exactly these tasks, each in the state in which it is shown.
 export function confirmForTasks(page, action, tasks, onSuccess = () => {}) {
   const applicableTasks = tasks.filter((task) => ACTIONS[action].states.includes(task.state));
-  const outcome = new Outcome(action, applicableTasks.length);
+  const isSingle = tasks.length === 1;
+  const prepare = async () => {
+    const preview = new Preview(page, ACTIONS[action].request ?? action);
+    await preview.examineTasks(applicableTasks, { isSingle });
+    if (preview.skipsAll) return questionWithoutTasks(preview, tasks[0].as_of, onSuccess);
+    const count = applicableTasks.length - preview.skippedCount;
+    return {
+      text: [textForTasks(action, tasks, count), preview.warnings()],
+      notes: preview.notes(),
+      action: actionOnTasks(action, applicableTasks, { isSingle, onSuccess }),
+    };
+  };
+  page.confirm({ ...headingForTasks(action, applicableTasks.length), text: "Checking…", prepare });
+}
+
+// Returns the dialog's action for these tasks.
+function actionOnTasks(action, tasks, { isSingle = false, onSuccess }) {
+  const outcome = new Outcome(action, tasks.length);
   // A batch is removed once it is done, so confirming again after an error does not repeat it.
-  const batches = groupByStateAndReadTime(applicableTasks);
-  page.confirm(questionForTasks(page, action, tasks, applicableTasks), async () => {
-    for (const [key, batch] of batches) {
-      const request = tasks.length === 1 ? actOnTask(action, batch[0]) : actOnBatch(action, batch);
-      await outcome.record(request);
-      batches.delete(key);
+  const batches = batchesOf(tasks);
+  return async ({ isStopped }) => {
+    while (batches.length > 0) {
+      if (isStopped()) return outcome.message({ wasStopped: true });
+      const [batch] = batches;
+      await outcome.record(isSingle ? actOnTask(action, batch[0]) : actOnBatch(action, batch));
+      batches.shift();
     }
-    onSuccess();
+    if (!isStopped()) onSuccess();
     return outcome.message({ wasStopped: false });
-  });
+  };
+}
+
+// Returns the question for an action that would skip all its tasks. If those run again only with
+// their workflows, it offers to retry the workflows that were dead at the time `asOf`.
+function questionWithoutTasks(preview, asOf, onSuccess = () => {}) {
+  const workflows = preview.retriableWorkflows();
+  const count = workflows.length;
+  if (count === 0) return { text: "This would change no task.", notes: preview.notes(), yes: null };
+  const tasks = workflows.map(({ id }) => ({ id, state: "dead", as_of: asOf }));
+  const target = pluralize(count, "the workflow", "the workflows");
+  return {
+    title: `Retry ${target} instead?`,
+    text:
+      "A step of a dead workflow runs again only with that workflow. " +
+      `${capitalize(countInWords(count, "workflow"))} ${ACTIONS.redrive.effect}. ` +
+      "Steps that have completed do not run again.",
+    notes: preview.workflowNotes(),
+    yes: `Retry ${target}`,
+    action: actionOnTasks("redrive", tasks, { onSuccess }),
+  };
 }
 
 // Acts on a task unless it has changed since it was read. Throws if the cluster skips it.
@@ -185,7 +212,11 @@ class FilterAction {
     }
     this.#outcome = new Outcome(this.action, this.#matchCount);
     if (!this.#matchCount) return { text: this.#noMatchText(), yes: null };
-    return { text: this.#questionText() };
+    const preview = new Preview(this.page, this.isPurge ? "purge" : this.action);
+    const filters = this.#matchedParts().map(({ state }) => ({ ...this.filter, state }));
+    await preview.examineFilters(filters, this.#matchCount, controls);
+    if (preview.skipsAll) return questionWithoutTasks(preview, this.#countedAt);
+    return { text: this.#questionText(preview), notes: preview.notes() };
   }
 
   // Acts on the counted tasks, and returns the message. After an error, it continues where it was.
@@ -245,25 +276,23 @@ class FilterAction {
     return `There is no ${taskNoun(states)}${describeConditions(this.filter)}${exception}.`;
   }
 
-  #questionText() {
-    const { page, action, filter } = this;
+  #questionText(preview) {
+    const { action, filter } = this;
     const parts = this.#matchedParts();
     const states = parts.map((part) => part.state);
-    const tasks = capitalize(countInWords(this.#matchCount, taskNoun(states)));
+    const tasks = countInWords(this.#matchCount, taskNoun(states));
+    const keptCount = Math.max(0, this.#matchCount - preview.skippedCount);
+    const share = `${preview.isComplete ? "" : "At most "}${formatCount(keptCount)} of the`;
+    const subject = preview.skippedCount > 0 ? `${share} ${tasks}` : capitalize(tasks);
     const stateCounts = parts.map(
       (part) => `${formatCount(part.count)} ${STATE_LABELS[part.state]}`,
     );
-    const mayHaveWorkflows = page.head.may_have_workflows;
-    const mayDropUndos = action === "delete" && states.some((state) => mayHaveUndos(page, state));
+    const whole = preview.skippedCount > 0 ? "The matching tasks are" : "That is";
     return [
-      `${tasks}${describeConditions(filter)} ${ACTIONS[action].effect}.`,
-      parts.length > 1 && ` That is ${joinWords(stateCounts, "and")}.`,
-      this.isPurge && mayHaveWorkflows && PURGE_WARNING,
+      `${subject}${describeConditions(filter)} ${ACTIONS[action].effect}.`,
+      parts.length > 1 && ` ${whole} ${joinWords(stateCounts, "and")}.`,
       states.includes("leased") && RUNNING_WARNING,
-      needsKeptArguments(action, filter.state) && KEEP_ARGS_WARNING,
-      action === "redrive" && mayHaveWorkflows && CHILDREN_WARNING,
-      action === "delete" && mayHaveWorkflows && DELETES_CHILDREN_WARNING,
-      mayDropUndos && DROPS_UNDOS_WARNING,
+      preview.warnings(),
     ];
   }
 }
@@ -294,11 +323,9 @@ class Outcome {
     try {
       response = await request;
     } catch (error) {
-      const earlierResult = this.changedCount ? ` Before that: ${this.#summary()}` : "";
-      // A request that was not refused may have been carried out.
-      const wasRefused = error.status < 500;
-      if (!wasRefused) this.isExact = false;
-      throw new Error(error.message + earlierResult);
+      if (this.changedCount > 0) error.message += ` Before that: ${this.#summary()}`;
+      if (error instanceof OutcomeUnknown) this.isExact = false;
+      throw error;
     }
     this.#add(response);
     return response;
@@ -344,6 +371,7 @@ class Outcome {
 
   // Returns a sentence such as "Two tasks are deleted."
   #sentence(count, result) {
+    if (!this.isExact && count === 0) return `It is not known how many tasks are ${result}.`;
     const tasks = this.isExact
       ? capitalize(countInWords(count, "task"))
       : `At least ${countInDigits(count, "task")}`;
@@ -359,47 +387,37 @@ function actOnBatch(action, tasks, extraFields = {}) {
   return sendAction("tasks", { ...extraFields, action: request, task_ids: taskIds, state, as_of });
 }
 
-function groupByStateAndReadTime(tasks) {
-  const groups = new Map();
-  for (const task of tasks) {
-    const key = `${task.state} ${task.as_of}`;
-    if (!groups.has(key)) groups.set(key, []);
-    groups.get(key).push(task);
+// Splits tasks into batches, each of one state and one time of reading.
+function batchesOf(tasks) {
+  const batches = [];
+  for (const group of Map.groupBy(tasks, (task) => `${task.state} ${task.as_of}`).values()) {
+    while (group.length > 0) batches.push(group.splice(0, BATCH_COUNT_MAX));
   }
-  return groups;
+  return batches;
 }
 
-// Returns the question for an action on `tasks`. It applies only to `applicableTasks` among them.
-function questionForTasks(page, action, tasks, applicableTasks) {
-  const { label, effect, danger } = ACTIONS[action];
-  const count = applicableTasks.length;
-  const isSingle = tasks.length === 1;
-  const subject = isSingle
-    ? `The task ${taskName(tasks[0])}`
-    : capitalize(countInWords(count, "selected task"));
-  const text = [
-    `${subject} ${effect}.`,
-    ...warningsForTasks(page, action, applicableTasks, isSingle),
-    unchangedTasksText(tasks.filter((task) => !applicableTasks.includes(task))),
-  ];
+// Returns the title and the button of the question for an action on `count` selected tasks.
+function headingForTasks(action, count) {
+  const { label, danger } = ACTIONS[action];
   const target = pluralize(count, "this task", "these tasks");
   const titles = { run_now: `Run ${target} now?`, move_ahead: `Move ${target} ahead?` };
   const title = titles[action] ?? `${label} ${target}?`;
   const yes = action === "cancel" ? `Cancel ${pluralize(count, "task")}` : label;
-  return { title, text, yes, danger };
+  return { title, yes, danger };
 }
 
-function warningsForTasks(page, action, tasks, isSingle) {
-  const states = tasks.map((task) => task.state);
-  const needsArguments = states.some((state) => needsKeptArguments(action, state));
-  const mayRetryChild = action === "redrive" && tasks.some((task) => mayBeChild(page, task));
-  const mayDropUndos = action === "delete" && states.some((state) => mayHaveUndos(page, state));
+// Describes an action on `count` of the selected `tasks`.
+function textForTasks(action, tasks, count) {
+  const { effect, states } = ACTIONS[action];
+  const subject =
+    tasks.length === 1
+      ? `The task ${taskName(tasks[0])}`
+      : capitalize(countInWords(count, "selected task"));
+  const stopsRunningTask = action === "cancel" && tasks.some((task) => task.state === "leased");
   return [
-    states.includes("leased") && RUNNING_WARNING,
-    !isSingle && needsArguments && KEEP_ARGS_WARNING,
-    mayRetryChild && (isSingle ? CHILD_WARNING : CHILDREN_WARNING),
-    action === "delete" && mayBeWorkflow(page) && DELETES_CHILDREN_WARNING,
-    mayDropUndos && DROPS_UNDOS_WARNING,
+    `${subject} ${effect}.`,
+    stopsRunningTask && RUNNING_WARNING,
+    unchangedTasksText(tasks.filter((task) => !states.includes(task.state))),
   ];
 }
 
@@ -409,24 +427,6 @@ function unchangedTasksText(tasks) {
   const labels = new Set(tasks.map((task) => STATE_LABELS[task.state]));
   const subject = tasks.length === 1 ? "one is" : `${formatCount(tasks.length)} are`;
   return ` The other ${subject} ${joinWords([...labels], "or")}, and will not change.`;
-}
-
-function needsKeptArguments(action, state) {
-  return action === "redrive" && ["cancelled", "expired"].includes(state);
-}
-
-// Returns whether a task may belong to a workflow. A row of a list lacks the field `parent`.
-function mayBeChild(page, task) {
-  return "parent" in task ? Boolean(task.parent) : page.head.may_have_workflows;
-}
-
-// Returns whether a selected task may be a workflow. Only the page of a single task knows that.
-function mayBeWorkflow(page) {
-  return "workflow" in page.data ? Boolean(page.data.workflow) : page.head.may_have_workflows;
-}
-
-function mayHaveUndos(page, state) {
-  return page.head.may_have_workflows && !["completed", "cancelled", "expired"].includes(state);
 }
 
 // Returns whether a filter selects tasks by their error.

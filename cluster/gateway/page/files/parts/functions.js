@@ -1,7 +1,7 @@
 // Draws the options and types of a published function, and the dialog that reruns one of its tasks.
 
 import { navigate, taskUrl } from "./address.js";
-import { newIdempotencyKey, sendAction } from "./ask.js";
+import { sendAction } from "./ask.js";
 import { h, own } from "./dom.js";
 import { button } from "./pieces.js";
 import { capitalize } from "./words.js";
@@ -45,39 +45,24 @@ function confirmRunAgain(page, { task, again, function: published }) {
   const { kwargs: oldKwargs, ...oldOptions } = again;
   const optionNames = Object.keys(oldOptions);
   const emptyOptions = Object.fromEntries(optionNames.map((name) => [name, ""]));
-  let key = newIdempotencyKey();
-  let warnedKwargs = oldKwargs;
 
-  // Throws once for each new text of the arguments, if options still have their old values.
-  function warnOfStaleOptions(typed) {
-    if (typed.kwargs === oldKwargs || typed.kwargs === warnedKwargs) return;
+  function doubt(typed) {
     const staleNames = optionNames.filter(
       (name) => oldOptions[name] && typed[name] === oldOptions[name],
     );
-    if (staleNames.length === 0) return;
-    warnedKwargs = typed.kwargs;
-    throw new Error(
-      `These belong to the old arguments: ${staleNames.join(", ")}. ` +
-        "Change them, or confirm once more to keep them.",
-    );
+    if (typed.kwargs === oldKwargs || staleNames.length === 0) return null;
+    return `These belong to the old arguments: ${staleNames.join(", ")}.`;
   }
 
-  async function submit({ typed }) {
-    warnOfStaleOptions(typed);
-    const response = await sendAction("run_again", {
-      task: task.id,
-      key,
-      ...emptyOptions,
-      ...typed,
-    });
-    // The old key would return the same task again, whatever the user edits.
-    key = newIdempotencyKey();
+  async function submit({ typed, key, isStopped }) {
+    const body = { task: task.id, key, ...emptyOptions, ...typed };
+    const response = await sendAction("run_again", body);
     if (response.id === task.id) {
       throw new Error(
         "This task still has the unique key of these arguments, so no new task was created.",
       );
     }
-    navigate(taskUrl(response.id));
+    if (!isStopped()) navigate(taskUrl(response.id));
     if (response.joined)
       return "This earlier task has the same unique key. No new task was created.";
     return "The new task is submitted.";
@@ -88,7 +73,7 @@ function confirmRunAgain(page, { task, again, function: published }) {
     ...optionNames.map((name) => optionField(name, oldOptions[name])),
   ];
   const title = `Run ${own(task.name)} again?`;
-  page.confirm({ title, text: RUN_AGAIN_TEXT, yes: "Run again", fields }, submit);
+  page.confirm({ title, text: RUN_AGAIN_TEXT, yes: "Run again", fields, doubt }, submit);
 }
 
 function argumentsField(kwargs, published) {

@@ -1,7 +1,7 @@
 // The buttons that send a signal to a workflow, or redrive it from one of its steps.
 
 import { taskUrl } from "./address.js";
-import { fetchScanPage, newIdempotencyKey, sendAction } from "./ask.js";
+import { fetchScanPage, sendAction } from "./ask.js";
 import { h, own } from "./dom.js";
 import { button, link } from "./pieces.js";
 import { shorten, shortText } from "./words.js";
@@ -27,26 +27,32 @@ export function signalButton(page, task, awaitedNames) {
 }
 
 function confirmSignal(page, task, awaitedNames) {
-  const key = newIdempotencyKey();
+  const published = page.data.function;
+  const knownNames = [...new Set([...awaitedNames, ...new Map(published?.signals).keys()])];
   const isEncrypted = task.headers["content-type"]?.startsWith(ENCRYPTED_CONTENT_TYPE);
   const question = {
     title: "Send a signal?",
     text: isEncrypted ? ENCRYPTED_SIGNAL_TEXT : SIGNAL_TEXT,
     yes: "Send",
-    fields: signalFields(page.data.function, awaitedNames),
+    fields: signalFields(published, knownNames),
+    doubt: ({ name }) => !knownNames.includes(name) && unknownSignalText(name),
   };
-  page.confirm(question, async ({ typed }) => {
-    const response = await sendAction("signal", { task: task.id, key, ...typed });
-    if (response.known) return "The first attempt had already arrived, with the value that it had.";
-    return `The signal ${own(typed.name)} is sent.`;
+  page.confirm(question, async ({ typed, key }) => {
+    await sendAction("signal", { task: task.id, key, ...typed });
+    const text = `The signal ${own(typed.name)} is sent.`;
+    if (knownNames.includes(typed.name)) return text;
+    return { text, details: [unknownSignalText(typed.name)], level: "warn" };
   });
+}
+
+function unknownSignalText(name) {
+  return `The workflow does not wait for “${own(name)}”, and is not known to read such a signal.`;
 }
 
 // Returns the fields for a signal's name and value. `published` is the workflow's function, if
 // known.
-function signalFields(published, awaitedNames) {
+function signalFields(published, choices) {
   const typesByName = new Map(published?.signals);
-  const choices = awaitedNames.length > 0 ? awaitedNames : [...typesByName.keys()];
   const hint = ({ name = choices[0] }) => {
     if (typesByName.has(name)) return ["Its type: ", h("code", {}, own(typesByName.get(name)))];
     return "Its type is not known, so it is not checked. A wrong value can fail the workflow.";
@@ -72,10 +78,18 @@ function signalFields(published, awaitedNames) {
   ];
 }
 
+// Returns whether the cluster would accept a redrive from a step. The empty step is the start.
+export function acceptsRedrive(page, taskId, step, keepsKeys = false) {
+  const wanted = JSON.stringify([taskId, step, keepsKeys]);
+  return !page.data.refused.redrives.some((refused) => JSON.stringify(refused) === wanted);
+}
+
 // Lists the redrives from a step that a dead workflow may need, each with what it repeats.
 export function redriveChoices(page, task, { warning, choices }) {
-  if (!warning && choices.length === 0) return null;
-  const items = choices.map((choice) => redriveChoice(page, task, choice));
+  const items = choices
+    .filter((choice) => acceptsRedrive(page, choice.task_id, choice.step, choice.keeps_keys))
+    .map((choice) => redriveChoice(page, task, choice));
+  if (!warning && items.length === 0) return null;
   return h(
     "section",
     { key: "redrives" },
@@ -103,18 +117,23 @@ function redriveChoice(page, task, { task_id: taskId, step, keeps_keys: keepsKey
   );
 }
 
-// Draws the button in a row of the timeline that redrives the workflow from that step.
+// Draws the button in a row of the timeline that redrives the workflow from that step, or
+// returns null.
 export function stepRedriveButton(page, task, row) {
+  if (!acceptsRedrive(page, task.id, row.step)) return null;
   const onclick = () => confirmRedriveWithNewKeys(page, task, row);
   const label = `Run again from here: ${own(row.name)}`;
   return button({ "aria-label": label, onclick }, "Run again from here");
 }
 
-// Draws the button beside the title that redrives a dead workflow from the suggested step.
+// Draws the button beside the title that redrives a dead workflow from the suggested step, or
+// else from the start. Returns null if the cluster would refuse that.
 export function suggestedRedriveButton(page, task) {
   const step = task.redrive_from;
-  const onclick = () => confirmRedriveWithNewKeys(page, task, { name: step, step });
-  const label = ["Run again from ", shorten(step, 40), ", with new keys"];
+  if (!acceptsRedrive(page, task.id, step)) return null;
+  const name = step || "the start";
+  const onclick = () => confirmRedriveWithNewKeys(page, task, { name, step });
+  const label = ["Run again from ", shorten(name, 40), ", with new keys"];
   return button({ key: "again from", class: "main", onclick }, label);
 }
 
@@ -132,8 +151,9 @@ function confirmRedriveWithNewKeys(page, task, { name, step }) {
 function confirmRedrive(page, { taskId, name, step, keepsKeys = false }, question) {
   const title = `Run again from ${own(name)}${keepsKeys ? ", with the old keys" : ""}?`;
   const action = keepsKeys ? "redrive_keeping_keys" : "redrive_from";
-  page.confirm({ title, yes: "Run again", danger: true, ...question }, async () => {
-    await sendAction(action, { task_id: taskId, step });
+  const body = { task_id: taskId, step, as_of: page.data.task.as_of };
+  page.confirm({ title, yes: "Run again", danger: true, ...question }, async ({ key }) => {
+    await sendAction(action, { ...body, key });
     return `The workflow runs again from ${own(name)}.`;
   });
 }

@@ -1,13 +1,15 @@
-// The buttons beside the title of a task. They depend on its state and on the user's permissions.
+// The buttons beside the title of a task. They depend on its state, on the user's permissions, and
+// on which actions the cluster would refuse (`page.data.refused`).
 
 import { navigate, queueUrl } from "./address.js";
 import { sendAction } from "./ask.js";
-import { actOnTask, CHILD_WARNING, confirmForTasks, DELETES_CHILDREN_WARNING } from "./bulk.js";
-import { own } from "./dom.js";
+import { actOnTask, confirmForTasks } from "./bulk.js";
+import { h, own } from "./dom.js";
 import { runAgainButton } from "./functions.js";
 import { button } from "./pieces.js";
+import { CHILD_WARNING, DELETES_CHILDREN_WARNING } from "./preview.js";
 import { signalButton, suggestedRedriveButton } from "./step_actions.js";
-import { ENDED_STATES, STATE_LABELS } from "./words.js";
+import { capitalize, ENDED_STATES, STATE_LABELS } from "./words.js";
 
 export function taskButtons(page) {
   const canRunAgain = page.data.again && page.may("produce");
@@ -29,9 +31,11 @@ function deadTaskButtons(page, task) {
   const canCancel = task.undos.length > 0 && page.may("produce");
   const cancelButtons = canCancel && deadWorkflowCancelButtons(page, task);
   if (!page.may("act")) return cancelButtons;
+  const refusal = page.data.refused.actions.redrive;
+  const needsStep = task.redrive_from || refusal?.reason === "undone";
   return [
-    task.redrive_from && suggestedRedriveButton(page, task),
-    retryDeadButton(page, task),
+    needsStep && suggestedRedriveButton(page, task),
+    refusal ? insteadOfRetry(page, task, refusal) : retryDeadButton(page, task),
     cancelButtons,
     deleteDeadButton(page, task),
   ];
@@ -39,7 +43,9 @@ function deadTaskButtons(page, task) {
 
 function endedTaskButtons(page, task) {
   if (!page.may("act")) return null;
-  const canRetry = task.state !== "completed" && task.arguments !== null && !page.data.workflow;
+  const hasArguments = task.arguments !== null || task.arguments_hidden;
+  const isRetriable = task.state !== "completed" && hasArguments && !page.data.workflow;
+  const canRetry = isRetriable && !page.data.refused.actions.redrive;
   const confirmRetry = () => confirmForTasks(page, "redrive", [task]);
   const confirmDelete = () => confirmForTasks(page, "delete", [task], () => goToQueue(task));
   return [
@@ -51,9 +57,11 @@ function endedTaskButtons(page, task) {
 function openTaskButtons(page, task) {
   const { workflow } = page.data;
   const isDueLater = ["scheduled", "retrying"].includes(task.state) && !task.suspended;
-  const canRunNow = isDueLater && page.may("act");
-  const canMoveAhead = task.state === "ready" && page.may("act");
-  const takesSignals = workflow && task.name !== "taskq.graph";
+  const canHurry = page.may("act") && !page.data.refused.actions.run_now;
+  const canRunNow = isDueLater && canHurry;
+  const canMoveAhead = task.state === "ready" && canHurry;
+  const needsEncryption = page.data.function?.refuses_clear;
+  const takesSignals = workflow && task.name !== "taskq.graph" && !needsEncryption;
   const confirmRunNow = () => confirmForTasks(page, "run_now", [task]);
   const confirmMoveAhead = () => confirmForTasks(page, "move_ahead", [task]);
   return [
@@ -62,6 +70,16 @@ function openTaskButtons(page, task) {
     takesSignals && page.may("produce") && signalButton(page, task, workflow.signals),
     page.may("produce") && cancelButton(page, task, workflow),
   ];
+}
+
+// Offers the workflow to which the task's retry is left, or says why there is no retry.
+function insteadOfRetry(page, task, { reason, text, instead }) {
+  if (instead) {
+    const onclick = () => confirmForTasks(page, "redrive", [task]);
+    return labelledButton("Retry its workflow", "main", onclick);
+  }
+  const hasOtherWay = reason === "undone" || task.redrive_from;
+  return !hasOtherWay && h("small", { key: "no retry" }, `${capitalize(text)}.`);
 }
 
 function retryDeadButton(page, task) {
@@ -86,32 +104,39 @@ function deleteDeadButton(page, task) {
   if (page.data.workflow) text += DELETES_CHILDREN_WARNING;
   text += droppedUndosText(task);
   const question = { title: "Delete this task?", text, yes: "Delete" };
-  return dangerButton(page, question, async () => {
+  return dangerButton(page, question, async ({ isStopped }) => {
     await actOnTask("delete", task);
-    goToQueue(task);
+    if (!isStopped()) goToQueue(task);
     return "The task is deleted.";
   });
 }
 
 function deadWorkflowCancelButtons(page, task) {
-  const question = {
-    title: "Cancel this workflow?",
-    text: `Its undos run, unless it has died in a commit or an undo: ${undoNames(task)}.`,
-    yes: "Cancel workflow",
-  };
+  const staysDead = Boolean(page.data.refused.actions.cancel);
+  const text = staysDead
+    ? "It has died in a commit or an undo, so it stays dead, and no undo runs until you retry it."
+    : `Its undos run: ${undoNames(task)}.`;
+  const question = { title: "Cancel this workflow?", text, yes: "Cancel workflow" };
   const cancel = async () => {
     const response = await sendAction("cancel", { task: task.id });
     if (response.requested) return "The workflow runs its undos.";
-    return { text: "No undo has started.", details: [], level: "warn" };
+    if (response.state !== "dead") return cancelMessage(response);
+    return { text: "No undo has started: the workflow stays dead.", level: "warn" };
   };
-  const cancelByForce = async () => {
-    const response = await sendAction("cancel", { task: task.id, force: true });
-    return `The task is ${STATE_LABELS[response.state]}.`;
-  };
+  const cancelByForce = async () =>
+    cancelMessage(await sendAction("cancel", { task: task.id, force: true }));
+  const isCancelledAlready = staysDead && task.cancel_note;
   return [
-    dangerButton(page, question, cancel),
+    !isCancelledAlready && dangerButton(page, question, cancel),
     task.cancel_note && dangerButton(page, forceQuestion(task), cancelByForce),
   ];
+}
+
+// Reports on a task that has ended, either by its cancellation or before it.
+function cancelMessage({ state }) {
+  if (state === "cancelled") return "The task is cancelled.";
+  const details = [`It had already ended as ${STATE_LABELS[state]}.`];
+  return { text: "The task was not cancelled.", details, level: "warn" };
 }
 
 // Draws the button that cancels an open task. A workflow that was already asked to stop is forced
@@ -123,7 +148,7 @@ function cancelButton(page, task, workflow) {
   return dangerButton(page, question, async () => {
     const response = await sendAction("cancel", body);
     if (response.requested) return `The ${workflow ? "workflow" : "worker"} is asked to stop.`;
-    return `The task is ${STATE_LABELS[response.state]}.`;
+    return cancelMessage(response);
   });
 }
 

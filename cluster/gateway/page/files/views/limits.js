@@ -1,6 +1,7 @@
 // The view of limits, blocks and lanes, each with the number of tasks that it holds back.
 
 import { queueUrl } from "../parts/address.js";
+import { fetchScanPage } from "../parts/ask.js";
 import { actionButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
 import { cell, emptyNote, findField, link, table } from "../parts/pieces.js";
@@ -198,9 +199,19 @@ function changeLimitButton(page, { name, rate, period_ms: periodMs, concurrency 
     numberField("period", "Period in seconds", periodMs / 1000, { min: 0.001, step: "any" }),
     numberField("concurrency", "Concurrency", concurrency),
   ];
+  // Only what was edited is sent, because somebody else may have changed the rest meanwhile. A rate
+  // means nothing without its period, so these two go together.
+  const select = (typed) => {
+    const edits = {};
+    const hasNewRate = typed.rate !== rate || typed.period !== periodMs / 1000;
+    if (hasNewRate) Object.assign(edits, { rate: typed.rate, period: typed.period });
+    if (typed.concurrency !== concurrency) edits.concurrency = typed.concurrency;
+    return edits;
+  };
   return actionButton(page, {
-    action: "put_limit",
+    action: "change_limit",
     body: { name },
+    select,
     subject: own(name),
     question: { yes: "Change", text: "0 means unlimited. Running tasks continue.", fields },
     success: `${own(name)} is changed.`,
@@ -249,20 +260,38 @@ function blockedCount(block) {
 }
 
 function blockButton(page) {
-  const fields = [
-    { name: "name", label: "Task name" },
-    { name: "lane", label: "Lane" },
+  const text =
+    "Tasks with this name, in this lane, are blocked in all queues. An empty field matches all. " +
+    "Running tasks continue.";
+  const prepare = async () => {
+    const known = await fetchScanPage("known_names", {});
+    return { fields: blockFields(known), doubt: (typed) => unknownBlockText(typed, known) };
+  };
+  return actionButton(page, {
+    action: "block",
+    question: { yes: "Block tasks", text, fields: blockFields({}), prepare },
+    success: (_, { name = "", lane = "" }) =>
+      `The block of ${joinPresent(describeBlock({ name, lane }, own), "")} is set.`,
+  });
+}
+
+function blockFields({ names, lanes }) {
+  return [
+    { name: "name", label: "Task name", choices: names, autocomplete: "off" },
+    { name: "lane", label: "Lane", choices: lanes, autocomplete: "off" },
     { name: "until_at", label: `Until (optional, ${timeZoneName()})`, type: "datetime-local" },
     NOTE_FIELD,
   ];
-  const text =
-    "Tasks that match this name, this lane or both are blocked in all queues. " +
-    "Running tasks continue.";
-  return actionButton(page, {
-    action: "block",
-    question: { yes: "Block tasks", text, fields },
-    success: "The tasks are blocked.",
-  });
+}
+
+// Points out a name or a lane that no task has. It may be a typo, or its tasks may come later.
+function unknownBlockText({ name, lane }, { names, lanes, complete }) {
+  const sentences = [
+    name && !names.includes(name) && `No known task or function is named “${own(name)}”.`,
+    lane && !lanes.includes(lane) && `No known task is in the lane “${own(lane)}”.`,
+  ];
+  const text = joinPresent(sentences, " ");
+  return text && !complete ? `${text} There are too many to compare with all.` : text;
 }
 
 function unblockButton(page, block) {

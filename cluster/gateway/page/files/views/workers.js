@@ -30,9 +30,6 @@ const COLUMNS = [
 const RETIRED_NOTE =
   "Retired: a deploy replaces the worker. " +
   "It claims no more tasks, and exits when its running tasks have finished.";
-const STOP_TEXT =
-  "It claims no more tasks, finishes those that it is running, and exits. " +
-  "A supervisor may start it again.";
 
 export const workersView = {
   title: () => "Workers",
@@ -99,6 +96,7 @@ function workerHeader(page, worker) {
     worker.name && worker.id.slice(0, 12),
     worker.release && `release ${own(worker.release)}`,
     queuesText(worker),
+    worker.shutdown_timeout !== null && `stops within ${formatDuration(worker.shutdown_timeout)}`,
   ];
   const failedText = `${atLeast(worker.failed, page.data.complete)} failed`;
   return h(
@@ -107,6 +105,7 @@ function workerHeader(page, worker) {
     shorten(worker.name, 40) || worker.id,
     statusPills(worker),
     h("small", { class: "clamp", title: worker.id }, joinPresent(details, " · ")),
+    worker.stopping && h("small", {}, `Its tasks are cut off ${shutdownLimit(worker)}`),
     worker.failed > 0 && h("small", { class: "narrow warn" }, failedText),
     worker.leased > 0 && h("small", { class: "narrow" }, runningTasks(worker, page.head.now)),
   );
@@ -150,13 +149,27 @@ function runningTaskItem(task, now) {
   );
 }
 
+// Says how long a stopped worker waits for its running tasks.
+function shutdownLimit({ shutdown_timeout: timeoutMs }) {
+  if (timeoutMs === null) return "at its graceful shutdown timeout (1 min by default)";
+  return `${formatDuration(timeoutMs)} after the stop`;
+}
+
+function stopText(worker) {
+  return (
+    "It claims no more tasks, and exits when its running tasks have finished. " +
+    `Tasks that still run ${shutdownLimit(worker)} are cut off, and return to their queues. ` +
+    "A supervisor may start it again."
+  );
+}
+
 function stopButton(page, worker) {
   const name = own(worker.name) || worker.id;
   return actionButton(page, {
     action: "stop_worker",
     body: { worker_id: worker.id },
     subject: name,
-    question: { yes: "Stop", text: STOP_TEXT, danger: true },
+    question: { yes: "Stop", text: stopText(worker), danger: true },
     success: `${name} is stopping.`,
   });
 }
