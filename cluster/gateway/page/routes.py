@@ -17,6 +17,7 @@ from cluster.gateway.http.problem import Problem
 from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.asking import AnswerCache, Asker
 from cluster.gateway.page.files import Files
+from cluster.gateway.page.previews import DIALOG_SCANS
 from cluster.gateway.page.search import SCANS
 from cluster.gateway.page.session import Logins, check_role, key_of
 from cluster.gateway.page.survey import Survey, survey
@@ -116,7 +117,7 @@ class _PageHandlers:
     async def scan(self, request: Request) -> Response:
         """Serves one page of a search or a count."""
         caller = await self._logins.admit(request)
-        scan = _find_or_404(SCANS, request.path_params["scan"], "search")
+        scan = _find_or_404(SCANS | DIALOG_SCANS, request.path_params["scan"], "search")
         data = await scan(self._asker(caller), dict(request.query_params))
         return JSONResponse(data, headers=NO_STORE)
 

@@ -17,6 +17,7 @@ from uuid import UUID
 from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, id_of, page_of
 from cluster.gateway.page.failure_line import split_failure
 from cluster.gateway.page.functions import again_form, shown_function
+from cluster.gateway.page.previews import refusals
 from cluster.gateway.page.redrives import advice
 from cluster.gateway.page.rows import brief, error_fields, error_line, wall_ms_of, why_text
 from cluster.gateway.page.survey import Survey, level_of
@@ -135,10 +136,12 @@ async def task(asker: Asker, survey: Survey, params: Params) -> dict[str, object
     has_timeline = details.has_steps or (has_retried_step and view.state not in FINAL_STATES)
     steps = await _workflow(asker, details, params) if has_timeline else None
     function = await find_function(asker.ask, view.queue, view.name)
+    redrives = await advice(asker, details)
     return {
         "task": document,
         "workflow": steps,
-        "redrives": await advice(asker, details),
+        "redrives": redrives,
+        "refused": await refusals(asker, view, steps, redrives),
         "function": shown_function(function) if function else None,
         "again": await again_form(function, details) if function else None,
         "now": details.wall_ms,
