@@ -4,39 +4,22 @@ An action on many tasks handles one page per request, and returns a cursor for t
 browser can therefore show the progress, and closing the browser stops the action.
 """
 
-from collections import Counter
-from collections.abc import Sequence
-from functools import partial
-
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.page.acting import Action, Params, audited, text_of
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
 from cluster.gateway.page.controls import CONTROL_ACTIONS
+from cluster.gateway.page.redrives import REDRIVE_ACTIONS
 from cluster.gateway.page.search import filter_from
 from cluster.gateway.page.sending import SENDING_ACTIONS
+from cluster.gateway.page.skips import explained_skips
 from taskq.client.features.acting import act_on_page
 from taskq.commands import (
     CancelTask,
 )
 from taskq.errors import ErrorCode
 from taskq.limits import WALL_MS_MAX
-from taskq.messages.actions import ActOnTasks, SkipReason
-from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys
+from taskq.messages.actions import ActOnTasks
 from taskq.results import TaskState
-from taskq.workflows.redriving import redrive_from
-
-# The reasons for skipping tasks. The web UI shows each text after the number of tasks.
-_REASONS: dict[str, str] = {
-    SkipReason.NOT_FOUND: "no longer kept",
-    SkipReason.WRONG_STATE: "not in a state that allows the action",
-    SkipReason.RUNNING: "still running",
-    SkipReason.CHANGED: "changed in the meantime",
-    SkipReason.KEY_HELD: "another task holds the same unique key",
-    SkipReason.NO_ARGUMENTS: "the arguments were not kept",
-    SkipReason.LEFT_TO_PARENT: "runs again with its parent",
-    SkipReason.UNDONE: "the workflow has run undos or timed out; open the task to run it again",
-    SkipReason.HANDLED: "the workflow has handled the failure; open the task to run it anyway",
-}
 
 
 async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
@@ -72,7 +55,7 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
         "done": acted.done,
         "asked": acted.stopping,  # running tasks that were asked to stop
         "repeated": acted.repeated,
-        "skipped": _skipped(reasons, single=is_single),
+        "skipped": explained_skips(reasons, single=is_single),
         "after": cursor_text(acted.after),
     }
 
@@ -91,28 +74,10 @@ async def cancel(asker: Asker, params: Params) -> dict[str, object]:
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
-async def redrive_from_step(
-    shape: type[RedriveFrom | RedriveKeepingKeys], asker: Asker, params: Params
-) -> dict[str, object]:
-    """Redrives a workflow from a step. The parameters are the same as in the REST API."""
-    return {"withdrew_cancel": await redrive_from(asker.act, command_of(shape, params))}
-
-
 ACTIONS: dict[str, Action] = {
     "tasks": on_tasks,
     "cancel": cancel,
-    "redrive_from": partial(redrive_from_step, RedriveFrom),
-    "redrive_keeping_keys": partial(redrive_from_step, RedriveKeepingKeys),
+    **REDRIVE_ACTIONS,
     **SENDING_ACTIONS,
     **CONTROL_ACTIONS,
 }
-
-
-def _skipped(reasons: Sequence[tuple[str, str]], *, single: bool) -> list[tuple[str, int]]:
-    """Returns each explanation for skipping tasks, with the number of tasks that it applies to.
-
-    `reasons` has a reason code and the node's message for each task. The explanation normally comes
-    from `_REASONS`. The node's message is used for a `single` task, and for an unknown code.
-    """
-    texts = (text if single else _REASONS.get(reason, text) for reason, text in reasons)
-    return list(Counter(texts).items())
