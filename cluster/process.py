@@ -19,28 +19,38 @@ from cluster.early_signals import has_terminal
 from taskq.limits import MIB
 
 _OPEN_FILES_WANTED = 65_536
-# Settings for glibc's mallopt(3). The keys are constants from malloc.h.
-#
-# With its defaults, glibc would put even large buffers on the heap. Freeing them leaves holes that
-# are never returned to the system. The holes would take a third of a busy node's memory. So buffers
-# of 2 MiB or more use mmap.
-#
-# A lower threshold is slower, because each mmap needs new pages. A few hundred KiB would cost
-# almost a tenth of the throughput for tasks of 1 KiB.
-_MALLOPT = {
-    -8: 2,  # M_ARENA_MAX: arenas for the event loop and for the writer threads
-    -3: 2 * MIB,  # M_MMAP_THRESHOLD
-    -1: 4 * MIB,  # M_TRIM_THRESHOLD
-}
+# Parameters of glibc's mallopt(3), from malloc.h.
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
+# A node keeps up to this much free memory. Its largest buffers, for frames, are no larger.
+_KEPT_SIZE = 32 * MIB
 
 
 def bound_memory() -> None:
-    """Makes glibc return freed memory to the system. Call this before starting threads."""
-    try:
-        mallopt = ctypes.CDLL(None).mallopt
-    except AttributeError:  # this C library has no mallopt
-        return
-    for parameter, value in _MALLOPT.items():
+    """Makes glibc return freed memory to the system. Call this before starting threads.
+
+    With its defaults, glibc would put even large buffers on the heap. Freeing them leaves holes
+    that are not returned. So buffers of 2 MiB or more use mmap.
+    """
+    _set_allocator(_M_ARENA_MAX, 2)  # one for the event loop, and one for the other threads
+    _set_allocator(_M_MMAP_THRESHOLD, 2 * MIB)
+    _set_allocator(_M_TRIM_THRESHOLD, 4 * MIB)
+
+
+def keep_freed_memory() -> None:
+    """Raises the thresholds of `bound_memory`, so that glibc reuses the buffers of log entries.
+
+    A large entry passes through about ten buffers. If these were new memory each time, the kernel
+    would have to map and clear every page of them.
+    """
+    _set_allocator(_M_MMAP_THRESHOLD, _KEPT_SIZE)
+    _set_allocator(_M_TRIM_THRESHOLD, _KEPT_SIZE)
+
+
+def _set_allocator(parameter: int, value: int) -> None:
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:  # not every C library has it
         mallopt(parameter, value)
 
 
