@@ -11,7 +11,7 @@ from typing import Any
 
 import msgpack
 
-from chaos.attack.peers import TERM_LEAP, changed, facts, foreign_certificates, shake_hands
+from chaos.attack.peers import TERM_LEAP, changed, facts, foreign_certificates, sealed, shake_hands
 from chaos.attack.scene import Scene
 from chaos.attack.stranger import Stranger
 from chaos.attack.tries import Tries
@@ -50,7 +50,7 @@ async def guests(scene: Scene, tries: Tries) -> None:
             async with await Stranger.connect(port, scene.papers.context(WEB)) as guest:
                 sealer, _ = await shake_hands(guest, WEB, to, key)
                 for message in words:
-                    await guest.throw(sealer.seal(message))
+                    await guest.throw(sealed(sealer, message))
                 assert not await guest.is_closed(ACT_SECS), "it was not heard: a wrong seal?"
             tries.judge(*await changed(scene, to, before[to]))
     for to, facts_before in before.items():

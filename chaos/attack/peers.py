@@ -84,7 +84,7 @@ async def shake_hands(
         if answer:
             said.append(answer)
             await stranger.throw(answer)
-    message = Sealer(dialling.message_key).seal(NOTE + b"\x90")
+    message = sealed(Sealer(dialling.message_key), NOTE + b"\x90")
     return Sealer(dialling.message_key), Recording(said[0], said[1], message)
 
 
@@ -144,15 +144,20 @@ async def mad_peer(scene: Scene, tries: Tries) -> None:
             async with await Stranger.connect(port) as guest:
                 sealer, _ = await shake_hands(guest, GUEST, to, key)
                 for _ in range(2):
-                    await guest.throw(sealer.seal(message))
+                    await guest.throw(sealed(sealer, message))
                 assert not await guest.is_closed(LISTEN_SECS), "it was not heard: a wrong seal?"
             tries.judge(*await changed(scene, to, before))
         for place, wrong in enumerate(_broken_seals(NOTE + b"\x90")):
             async with await Stranger.connect(port) as guest:
                 sealer, _ = await shake_hands(guest, GUEST, to, key)
-                await guest.throw(sealer.seal(NOTE + b"\x90") + wrong(sealer))
+                await guest.throw(sealed(sealer, NOTE + b"\x90") + wrong(sealer))
                 closed = await guest.is_closed(REACTION_SECS)
                 tries.judge(closed, "closed", f"a message with a wrong seal was taken: {place}")
+
+
+def sealed(sealer: Sealer, message: bytes) -> bytes:
+    """Returns the frame for the next message of a connection."""
+    return b"".join(sealer.seal(message))
 
 
 def _broken_seals(message: bytes) -> list[Callable[[Sealer], bytes]]:
@@ -161,11 +166,11 @@ def _broken_seals(message: bytes) -> list[Callable[[Sealer], bytes]]:
 
     def skips(sealer: Sealer) -> bytes:
         sealer.seal(message)
-        return sealer.seal(message)
+        return sealed(sealer, message)
 
     return [
-        lambda sealer: _flipped(sealer.seal(message), -1),
-        lambda sealer: _flipped(sealer.seal(message), 5),
+        lambda sealer: _flipped(sealed(sealer, message), -1),
+        lambda sealer: _flipped(sealed(sealer, message), 5),
         skips,
         lambda sealer: pack_frame(MESSAGE, message),
     ]

@@ -38,6 +38,9 @@ HEAD_SIZE = _HEAD.size
 # The bytes that a frame adds to its message.
 OVERHEAD = HEAD_SIZE + SEAL_SIZE
 _NUMBERED = Struct(">QB")  # sequence number, kind
+# A smaller piece is joined with the next one. Otherwise a frame that arrives in tiny pieces would
+# take many times its size in memory.
+_PIECE_SIZE_MIN = KIB
 
 # A frame's kind and payload.
 Frame = tuple[int, bytes]
@@ -51,45 +54,63 @@ def pack_frame(kind: int, payload: bytes) -> bytes:
 class FrameReader:
     """Reassembles frames from bytes that arrive in pieces of any size."""
 
-    __slots__ = ("_buffer", "_position", "size_max")
+    __slots__ = ("_pieces", "_position", "pending", "size_max")
 
     def __init__(self) -> None:
-        self._buffer = bytearray()
-        self._position = 0
+        # The pieces stay as they arrived, so that a large payload is copied only once.
+        self._pieces: list[bytes] = []
+        self._position = 0  # of the first unread byte in the first piece
+        self.pending = 0  # the received bytes that have not been returned as a frame yet
         self.size_max = GREETING_SIZE_MAX  # the largest payload that is currently accepted
-
-    @property
-    def pending(self) -> int:
-        """The number of received bytes that have not been returned as a frame yet."""
-        return len(self._buffer) - self._position
 
     def feed(self, data: bytes) -> None:
         """Appends received bytes."""
-        if self._position:
-            del self._buffer[: self._position]
-            self._position = 0
-        self._buffer += data
+        pieces = self._pieces
+        if pieces and len(pieces[-1]) < _PIECE_SIZE_MIN:
+            pieces[-1] += data
+        else:
+            pieces.append(data)
+        self.pending += len(data)
 
     def next(self) -> Frame | None:
         """Returns the next complete frame, or None if more bytes are needed.
 
         Raises `FrameError` for an invalid length, without waiting for the payload.
         """
-        buffer = self._buffer
-        position = self._position
-        if len(buffer) - position < HEAD_SIZE:
+        if self.pending < HEAD_SIZE:
             return None
-        length, kind = _HEAD.unpack_from(buffer, position)
+        pieces = self._pieces
+        if len(pieces[0]) - self._position < HEAD_SIZE:  # the head continues in the next piece
+            pieces[:2] = [pieces[0][self._position :] + pieces[1]]
+            self._position = 0
+        length, kind = _HEAD.unpack_from(pieces[0], self._position)
         if not 1 <= length <= self.size_max + 1:  # the length includes 1 byte for the kind
             raise FrameError(
                 f"a frame of {length} bytes; the size must be 1 to {self.size_max + 1}"
             )
-        end = position + 4 + length  # the length does not count its own 4 bytes
-        if end > len(buffer):
+        payload_size: int = length - 1
+        if HEAD_SIZE + payload_size > self.pending:
             return None
-        payload = memoryview(buffer)[position + HEAD_SIZE : end].tobytes()
+        self.pending -= HEAD_SIZE + payload_size
+        return kind, self._take(self._position + HEAD_SIZE, payload_size)
+
+    def _take(self, start: int, size: int) -> bytes:
+        """Returns `size` bytes from `start` in the first piece, and drops all bytes before them."""
+        pieces = self._pieces
+        parts: list[memoryview] = []
+        end = start + size
+        while end > len(pieces[len(parts)]):
+            piece = pieces[len(parts)]
+            parts.append(memoryview(piece)[start:])
+            end -= len(piece)
+            start = 0
+        del pieces[: len(parts)]
+        last = pieces[0]
         self._position = end
-        return kind, payload
+        if end == len(last):
+            del pieces[0]
+            self._position = 0
+        return b"".join([*parts, memoryview(last)[:end]]) if parts else last[start:end]
 
 
 class Sealer:
@@ -101,8 +122,8 @@ class Sealer:
         self._key = hmac.new(key, digestmod="sha256")
         self._number = 0
 
-    def seal(self, message: bytes, kind: int = MESSAGE) -> bytes:
-        """Returns the frame for the next message.
+    def seal(self, message: bytes, kind: int = MESSAGE) -> tuple[bytes, bytes, bytes]:
+        """Returns the parts of the frame for the next message: its head, the message and its seal.
 
         Raises `ValueError` if the message is too large.
         """
@@ -113,7 +134,7 @@ class Sealer:
         seal = _seal(self._key, self._number, kind, message)
         self._number += 1
         head = _HEAD.pack(len(message) + SEAL_SIZE + 1, kind)  # 1 byte for the kind
-        return b"".join((head, message, seal))
+        return head, message, seal
 
 
 class Opener:
@@ -125,14 +146,14 @@ class Opener:
         self._key = hmac.new(key, digestmod="sha256")
         self._number = 0
 
-    def open(self, frame: Frame) -> bytes:
+    def open(self, frame: Frame) -> memoryview:
         """Returns the frame's message. Raises `FrameError` if its kind or its seal is wrong."""
         kind, payload = frame
         if kind not in (MESSAGE, PLACES) or len(payload) < SEAL_SIZE:
             raise FrameError(
                 f"a frame of kind {kind} with {len(payload)} bytes after the handshake"
             )
-        message = payload[:-SEAL_SIZE]
+        message = memoryview(payload)[:-SEAL_SIZE]
         seal = payload[-SEAL_SIZE:]
         if not hmac.compare_digest(seal, _seal(self._key, self._number, kind, message)):
             raise FrameError(f"message {self._number} of the connection failed authentication")
@@ -140,7 +161,7 @@ class Opener:
         return message
 
 
-def _seal(key: hmac.HMAC, number: int, kind: int, message: bytes) -> bytes:
+def _seal(key: hmac.HMAC, number: int, kind: int, message: bytes | memoryview) -> bytes:
     sealed = key.copy()  # faster than a new HMAC, for which OpenSSL 3 looks up the algorithm
     sealed.update(_NUMBERED.pack(number, kind))
     sealed.update(message)

@@ -54,7 +54,7 @@ ACCEPT_PAUSE_SECS = 0.05
 class Receiver(Protocol):
     """Gets the events of admitted connections. Its methods must not raise."""
 
-    def heard(self, peer_id: str, message: bytes) -> None:
+    def heard(self, peer_id: str, message: memoryview) -> None:
         """Handles a complete message from a peer."""
 
     def heard_part(self, peer_id: str) -> None:
@@ -327,7 +327,7 @@ class Listener:
         self._receiver.greeted(peer, link.host)
         link.pause(peer.node_id in self._paused)
 
-    def deliver(self, link: ReceivingLink, message: bytes) -> None:
+    def deliver(self, link: ReceivingLink, message: memoryview) -> None:
         """Passes a message to the receiver."""
         self._receiver.heard(link.peer_id, message)
 

@@ -81,7 +81,7 @@ class PeerNetwork:
         cluster_id: str,
         disk_id: str,
         trust: Trust,
-        on_message: Callable[[str, bytes], None],
+        on_message: Callable[[str, memoryview], None],
         on_connected: Callable[[str], None] = _ignore,
         on_disconnected: Callable[[str], None] = _ignore,
         *,
@@ -380,7 +380,7 @@ class PeerNetwork:
             del self._ready[link.peer_id]
             self._notify(self._on_disconnected, link.peer_id)
 
-    def heard(self, peer_id: str, message: bytes) -> None:
+    def heard(self, peer_id: str, message: memoryview) -> None:
         """Handles a complete message from a peer."""
         self._notify(self._on_message, peer_id, message)
 

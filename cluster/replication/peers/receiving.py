@@ -90,7 +90,7 @@ class ReceivingLink(asyncio.Protocol):
                     self._listener.deliver(self, self._opener.open(frame))
                 else:
                     # Besides messages, a peer sends only tables of node addresses ("places").
-                    self._listener.deliver_places(self, self._opener.open(frame))
+                    self._listener.deliver_places(self, bytes(self._opener.open(frame)))
         except FrameError as error:
             self._listener.on_invalid_message(self, error)
         finally:

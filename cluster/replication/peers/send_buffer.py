@@ -7,6 +7,11 @@ buffer until the socket accepts them. The size limit applies to both buffers tog
 import asyncio
 
 from cluster.replication.peers.timings import Timings
+from taskq.limits import KIB
+
+# Parts of this average size are not joined, which saves a copy. Smaller parts are joined, because
+# TLS would make a record of each.
+_LARGE_PART_SIZE = 16 * KIB
 
 
 class SendBuffer:
@@ -15,7 +20,7 @@ class SendBuffer:
     def __init__(self, loop: asyncio.AbstractEventLoop, timings: Timings) -> None:
         self._loop = loop
         self._timings = timings
-        self._frames: list[bytes] = []  # frames that wait for the next `write_to`
+        self._parts: list[bytes] = []  # the parts of the frames that wait for the next `write_to`
         self._frames_size = 0  # their total size
         self._written = 0  # bytes ever given to the transport
         self._unsent = 0  # bytes in the transport's buffer, as of the last check
@@ -35,30 +40,33 @@ class SendBuffer:
 
     def is_empty(self) -> bool:
         """Returns whether all frames have been given to the transport."""
-        return not self._frames
+        return not self._parts
 
-    def add(self, frame: bytes) -> None:
+    def add(self, head: bytes, message: bytes, seal: bytes) -> None:
         """Queues a frame."""
-        self._frames.append(frame)
-        self._frames_size += len(frame)
+        self._parts += [head, message, seal]
+        self._frames_size += len(head) + len(message) + len(seal)
 
     def clear(self) -> None:
         """Drops the queued frames."""
-        self._frames.clear()
+        self._parts = []
         self._frames_size = 0
 
     def write_to(self, transport: asyncio.Transport) -> None:
         """Gives all queued frames to the transport in one write."""
-        if not self._frames:
+        if not self._parts:
             return
         if not self._unsent:
             # Nothing was waiting to be sent, so the stall timeout starts now.
             self._progress_at = self._loop.time()
-        data = self._frames[0] if len(self._frames) == 1 else b"".join(self._frames)
-        self._frames.clear()
-        self._frames_size = 0
-        self._written += len(data)
-        transport.write(data)
+        parts = self._parts
+        size = self._frames_size
+        self.clear()
+        self._written += size
+        if size >= len(parts) * _LARGE_PART_SIZE:
+            transport.writelines(parts)
+        else:
+            transport.write(b"".join(parts))
         self._unsent = transport.get_write_buffer_size()
 
     def check_progress(self, transport: asyncio.Transport, now: float) -> TimeoutError | None:

@@ -170,10 +170,10 @@ class SendingLink(asyncio.Protocol):
             return False
         if not self._buffer.has_capacity(transport, len(message) + OVERHEAD):
             return False
-        frame = sealer.seal(message, kind)
+        head, _, seal = sealer.seal(message, kind)
         if self._buffer.is_empty():
             self._loop.call_soon(self.flush)
-        self._buffer.add(frame)
+        self._buffer.add(head, message, seal)
         return True
 
     def flush(self) -> None:

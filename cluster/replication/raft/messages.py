@@ -16,6 +16,8 @@ from typing import Any, NamedTuple, get_type_hints
 
 import msgpack
 
+from taskq.primitives.packing import pack_array
+
 # An entry's term and command.
 LogEntry = tuple[int, bytes]
 
@@ -195,12 +197,11 @@ _TYPES: dict[type[Message], tuple[type, ...]] = {
     for message_class in KINDS.values()
 }
 _NUMBER_MAX = 2**63 - 1
-_packer = msgpack.Packer(use_bin_type=True, autoreset=True)
 
 
 def encode(message: Message) -> bytes:
     """Encodes a message for sending."""
-    data: bytes = _packer.pack((_KIND_OF_CLASS[type(message)], *message))
+    data: bytes = pack_array((_KIND_OF_CLASS[type(message)], *message))
     return data
 
 

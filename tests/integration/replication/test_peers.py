@@ -62,7 +62,7 @@ class End:
         cluster_id = options.pop("cluster_id", "c1")
         self.network = PeerNetwork(
             *(node_id, cluster_id, f"disk-{node_id}", trust),
-            lambda peer, message: self.messages.append((peer, message)),
+            lambda peer, message: self.messages.append((peer, bytes(message))),
             lambda peer: self.events.append(f"connected {peer}"),
             lambda peer: self.events.append(f"disconnected {peer}"),
             on_part=self.parts.append,
@@ -382,8 +382,8 @@ async def test_a_node_takes_over_a_cluster_id(make: Make) -> None:
 async def test_a_bug_in_a_callback_is_told_and_ends_nothing(make: Make) -> None:
     a, b = await pair(make)
 
-    def fail(_peer: str, message: bytes) -> None:
-        b.messages.append(("a", message))
+    def fail(_peer: str, message: memoryview) -> None:
+        b.messages.append(("a", bytes(message)))
         raise KeyError(message)
 
     b.network._on_message = fail
@@ -461,10 +461,10 @@ async def test_a_late_hello_of_an_older_connection_is_refused(make: Make) -> Non
         assert caught.value.verdict is Verdict.SUPERSEDED
     assert dialling.message_key is not None
     sealer = Sealer(dialling.message_key)
-    writer.write(sealer.seal(b"still here"))
+    writer.write(b"".join(sealer.seal(b"still here")))
     await soon(lambda: b.heard() == [b"still here"])
     newer, _ = await shake_hands(b.port, own._replace(generation=6))
-    writer.write(sealer.seal(b"too late"))
+    writer.write(b"".join(sealer.seal(b"too late")))
     # Another process of the node counts anew.
     newest, _ = await shake_hands(b.port, own._replace(incarnation=b"j" * 16, generation=1))
     await soon(lambda: b.events.count("hello a disk-a") == 3)
@@ -478,8 +478,8 @@ async def test_a_late_hello_of_an_older_connection_is_refused(make: Make) -> Non
 async def test_nothing_more_is_delivered_of_a_peer_that_was_just_removed(make: Make) -> None:
     a, b = await pair(make)
 
-    def remove(peer: str, message: bytes) -> None:
-        b.messages.append((peer, message))
+    def remove(peer: str, message: memoryview) -> None:
+        b.messages.append((peer, bytes(message)))
         b.network.set_peers({})
 
     b.network._on_message = remove
@@ -492,8 +492,8 @@ async def test_nothing_more_is_delivered_of_a_peer_that_was_just_removed(make: M
 async def test_frames_in_hand_wait_while_reading_is_paused(make: Make) -> None:
     a, b = await pair(make)
 
-    def one_at_a_time(peer: str, message: bytes) -> None:
-        b.messages.append((peer, message))
+    def one_at_a_time(peer: str, message: memoryview) -> None:
+        b.messages.append((peer, bytes(message)))
         b.network.pause_reading(peer)
 
     b.network._on_message = one_at_a_time

@@ -1,5 +1,8 @@
 """Frames: cut right from any pieces, bounded before memory is taken, sealed in order."""
 
+import random
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -34,12 +37,12 @@ def sent(*messages: bytes) -> list[tuple[int, bytes]]:
     reader = FrameReader()
     reader.size_max = FRAME_SIZE_MAX
     sealer = Sealer(KEY)
-    return read(reader, b"".join(sealer.seal(one) for one in messages))
+    return read(reader, b"".join(part for message in messages for part in sealer.seal(message)))
 
 
 def test_the_bytes_of_a_frame() -> None:
     assert pack_frame(HELLO, b"ab") == b"\0\0\0\x03\x01ab"
-    assert Sealer(KEY).seal(b"m")[:6] == b"\0\0\0\x12\x05m"
+    assert b"".join(Sealer(KEY).seal(b"m"))[:6] == b"\0\0\0\x12\x05m"
 
 
 @given(
@@ -56,6 +59,42 @@ def test_frames_survive_any_cutting(frames: list[tuple[int, bytes]], steps: list
         position, step = position + size, step + 1
     assert found == frames
     assert reader.pending == 0
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_large_frames_survive_any_cutting_and_late_reading(seed: int) -> None:
+    chance = random.Random(seed)
+    sizes = [0, 1, 1_019, 1_023, 1_024, 1_025, 5_000]
+    frames = [(MESSAGE, chance.randbytes(chance.choice(sizes))) for _ in range(100)]
+    data = b"".join(pack_frame(kind, payload) for kind, payload in frames)
+    reader = FrameReader()
+    reader.size_max = FRAME_SIZE_MAX
+    found = []
+    while data:
+        size = chance.choice(sizes)
+        if chance.random() < 0.5:
+            found += read(reader, data[:size])
+        else:
+            reader.feed(data[:size])
+        data = data[size:]
+    found += read(reader, b"")
+    assert found == frames
+    assert reader.pending == 0
+
+
+def test_a_frame_in_tiny_pieces_takes_little_more_memory_than_its_size() -> None:
+    size = 20_000
+    data = pack_frame(MESSAGE, bytes(size))
+    reader = FrameReader()
+    reader.size_max = FRAME_SIZE_MAX
+    tracemalloc.start()
+    try:
+        for start in range(0, size, 2):
+            assert read(reader, data[start : start + 2]) == []
+        used_size, _peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used_size < 2 * size
 
 
 @given(st.lists(st.binary(max_size=60), max_size=10))
