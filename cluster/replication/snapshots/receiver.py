@@ -10,7 +10,6 @@ during the installation, it is *deferred*: its chunks are ignored, and it is ref
 """
 
 import asyncio
-import zlib
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor
@@ -19,6 +18,7 @@ from functools import partial
 from typing import Any
 
 import structlog
+from zlib_ng.zlib_ng import crc32
 
 from cluster.replication.snapshots.faces import IncomingState
 from cluster.replication.snapshots.messages import (
@@ -460,7 +460,7 @@ class Incoming:
         """Writes a chunk. Runs in the executor, and raises the errors of `IncomingState.add`."""
         assert self.state is not None
         self.state.add(data)
-        self._crc = zlib.crc32(data, self._crc)
+        self._crc = crc32(data, self._crc)
 
     def written(self) -> int:
         """Removes the chunk that was just written from the queue, and returns its number."""

@@ -11,7 +11,6 @@ The event loop sends one chunk at a time.
 
 import asyncio
 import time
-import zlib
 from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from functools import partial
 from typing import Any
 
 import structlog
+from zlib_ng.zlib_ng import crc32
 
 from cluster.replication.snapshots.faces import StateExport
 from cluster.replication.snapshots.messages import (
@@ -380,7 +380,7 @@ class Outgoing:
         assert self.export is not None
         began = thread_secs()
         data = self.export.read(CHUNK_SIZE)
-        self._crc = zlib.crc32(data, self._crc)
+        self._crc = crc32(data, self._crc)
         return data, thread_secs() - began
 
     def next(self, data: bytes) -> Chunk | End:

@@ -8,10 +8,10 @@ client reads nothing for 30 seconds.
 """
 
 import asyncio
-import zlib
 from functools import partial
 
 import structlog
+from zlib_ng.zlib_ng import crc32
 
 from cluster.server.requests.replica import Export, ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
@@ -146,7 +146,7 @@ class Backups:
             backup.session.answer(tag, data)
             return
         backup.rest = data
-        backup.crc = zlib.crc32(data)
+        backup.crc = crc32(data)
         backup.size += len(data)
         self._send(backup, tag)
 

@@ -11,12 +11,13 @@ bytes, but never a record that points to missing bytes.
 """
 
 import struct
-import zlib
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
+
+from zlib_ng.zlib_ng import crc32
 
 from cluster.storage.errors import DataDamaged, StorageFailed, bad_read
 from cluster.storage.leveldb.batches import check_format
@@ -76,7 +77,7 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
         raise bad_read(path, error, read_again) from error
     if len(command) < location.size:
         problem = "the file ends within an entry"
-    elif zlib.crc32(command) != location.checksum:
+    elif crc32(command) != location.checksum:
         problem = "an entry does not match its checksum"
     else:
         return command
@@ -98,6 +99,7 @@ class EntryFiles:
         # the previous one may end with a torn write.
         self._current_number: int | None = None
         self.wants_new_file = False  # whether the next command starts a file; any thread may set it
+        self._uncached_number = 0  # the newest file that `uncache_up_to` has dropped
         for key, record in database.iterate(_FILE_PREFIX, _FILE_STOP):
             _, number = _FILE_KEY.unpack(key)
             _format, last_index, size = _FILE.unpack(record)
@@ -123,7 +125,7 @@ class EntryFiles:
         else:
             offset = self._files[number].size
         for index, term, command in plan.large_entries:
-            location = _Location(term, number, offset, len(command), zlib.crc32(command))
+            location = _Location(term, number, offset, len(command), crc32(command))
             plan.puts.append((entry_key(index), _LOCATION.pack(_FORMAT, *location)))
             offset += len(command)
             self._files[number] = _File(last_index=index, size=offset)
@@ -140,6 +142,15 @@ class EntryFiles:
         if missing:
             path = self._disk.path(min(missing))
             raise StorageFailed(f"{path} was deleted while it was in use")
+
+    def uncache_up_to(self, index: int) -> None:
+        """Drops the closed files that have no entry after `index` from the page cache."""
+        for number, file in self._files.items():
+            if file.last_index > index or number == self._current_number:
+                break
+            if number > self._uncached_number:
+                self._disk.uncache(number)
+                self._uncached_number = number
 
     def truncate_from(self, index: int) -> None:
         """Notes that the entries from `index` on are being deleted, so that they keep no file."""

@@ -41,6 +41,7 @@ BROKER_MODULES = {
     "cryptography": "cryptography",
     "google-crc32c": "google_crc32c",
     "prometheus-client": "prometheus_client",
+    "zlib-ng": "zlib_ng",
 }
 
 # The program that each child runs with `python -c`. Its steps are:
