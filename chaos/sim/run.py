@@ -46,6 +46,7 @@ MUST_HAPPEN = (
     "workflows deleted",
     *("output compared", "output again", "output gap"),
     *("volume written", "volume deleted", "payloads moved"),
+    *("payloads waited in memory", "state written for its size"),
     *("volume torn", "crash between volume and batch"),
     *("old disk back before recovery", "old disk back during recovery"),
     *("old disk back after recovery", "old disk meets minority", "old disk set aside"),

@@ -44,6 +44,7 @@ from chaos.sim.read_errors import ResumptionCheck
 from chaos.sim.reserve import ReserveCheck
 from chaos.sim.slow_applying import slow_applying
 from chaos.sim.small_log_bound import small_log_bound
+from chaos.sim.small_overlay import small_overlay
 from chaos.sim.tables import simulated_tables
 from chaos.sim.watching import watching
 from chaos.sim.workflows.clients import WorkflowActors, small_pieces
@@ -356,6 +357,7 @@ def run_seed(
         small_pieces(),
         slow_applying(world),
         small_log_bound(world),
+        small_overlay(world),
         pages_without_backlog(world),
         frequent_erasure(world) if load == DELETIONS else nullcontext(),
     ):

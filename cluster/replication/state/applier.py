@@ -37,6 +37,10 @@ WRITE_BEHIND_SECS = 1.0
 # When this many held-back tasks are expected to end soon, the size and age above are doubled. At
 # twice this number, they are tripled.
 HELD_BACK_COUNT = 2_048
+# Large payloads would fill the overlay within milliseconds, and reach the disk just before their
+# tasks end. So while workers keep up, this many bytes of them do not count towards its size. It is
+# less than the unwritten bytes at which a leader pauses (`rounds/backpressure.py`).
+PAYLOAD_BUDGET = 80 * MIB
 
 Changes = dict[bytes, bytes | None]
 
@@ -69,6 +73,7 @@ class Applier:
         self.index = store.index  # the last applied entry
         self._terms = store.terms  # the Raft terms of the last two applied entries
         self._claimed = self.machine.state.counters.claimed  # the claim count at the last write
+        self._submitted = self.machine.state.counters.submitted  # the same for submits
 
     @property
     def written_index(self) -> int:
@@ -138,8 +143,25 @@ class Applier:
 
     @property
     def _changed_size(self) -> int:
-        """The size of the overlay's current layer, once the changed pages have been added to it."""
-        return self._overlay.size + self.machine.state.tasks.held_back_size
+        """The size of the current layer and the changed pages, less the payloads that may wait."""
+        size = self._overlay.size + self.machine.state.tasks.held_back_size
+        return size - self.budgeted_size
+
+    @property
+    def budgeted_size(self) -> int:
+        """The bytes of large payloads that use `PAYLOAD_BUDGET` instead of the overlay's limit.
+
+        It is 0 if the waiting tasks exceed the budget, or if fewer than half of the new tasks are
+        claimed. Most payloads must then be written anyway, so keeping them would only cost memory.
+        """
+        overlay = self._overlay
+        counters = self.machine.state.counters
+        if not overlay.large_payloads_size or counters.waiting_size > PAYLOAD_BUDGET:
+            return 0
+        if 2 * (counters.claimed - self._claimed) < counters.submitted - self._submitted:
+            return 0
+        # The layer that is being written still takes memory, so it uses the budget, too.
+        return min(overlay.large_payloads_size, max(PAYLOAD_BUDGET - overlay.writing_size, 0))
 
     @property
     def write_delay_factor(self) -> int:
@@ -174,6 +196,7 @@ class Applier:
         terms = self._terms
         digest = self.digests.digest
         self._claimed = self.machine.state.counters.claimed
+        self._submitted = self.machine.state.counters.submitted
 
         def write() -> None:
             self._store.write(changes, index, terms, digest)

@@ -17,12 +17,14 @@ Writes also feed a *digest*, a checksum with which nodes compare their states. T
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from cluster.replication.state.frozen_layer import FrozenLayer
 from cluster.replication.state.newest_id import NewestId
 from cluster.replication.state.random_ids import RandomIds
 from cluster.storage.state.state_records import after_prefix
+from cluster.storage.state.volumes.keeper import VolumeLimits
 from taskq.machine.records import keys
 from taskq.machine.records.sorted_keys import SortedKeys
 
@@ -30,6 +32,8 @@ from taskq.machine.records.sorted_keys import SortedKeys
 ENTRY_SIZE: Final = 256
 # `ENTRY_SIZE` covers values up to this size. The length of a larger value is added to it.
 SMALL_SIZE: Final = 128
+# A payload of this size is *large*. It goes into a volume, and adds only a pointer to LevelDB.
+LARGE_PAYLOAD_SIZE = VolumeLimits().value_size_min
 # The value that represents a deletion in the digest. No real record has this value.
 _DELETED: Final = b"\0"
 # The node is *busy* if it reads or writes this many task ids between two disk writes. A busy node
@@ -88,6 +92,7 @@ Value = bytes | None  # None marks a deleted key
 # `PLACE_SIZE` bytes for the task's position. So `key[:_QUEUE_END]` identifies the queue.
 _READY: Final[int] = keys.READY[0]
 _QUEUE_END: Final[int] = -keys.PLACE_SIZE
+_PAYLOAD: Final[int] = keys.PAYLOAD[0]
 
 
 class _Family:
@@ -157,7 +162,8 @@ class Overlay:
         self._by_byte = [_Family() for _ in range(256)]
         self._by_queue: dict[bytes, _Family] = {}
         self.size = 0  # the approximate bytes in the current layer
-        self._writing_size = 0  # the same for the frozen layer
+        self.writing_size = 0  # the same for the frozen layer
+        self.large_payloads_size = 0  # the part of `size` that is in new, large payloads
         self._digest_parts: list[bytes] = []  # keys and values since the last `take_digest`
         self._newest = [
             NewestId(keys.TASK),
@@ -211,7 +217,7 @@ class Overlay:
     @property
     def unwritten_size(self) -> int:
         """The approximate bytes in the current and the frozen layer together."""
-        return self.size + self._writing_size
+        return self.size + self.writing_size
 
     def get(self, key: bytes) -> bytes | None:
         family = self._family_of(key)
@@ -272,6 +278,7 @@ class Overlay:
         if old is not None:
             family.created[key] = value
             self.size += _extra_size(value) - _extra_size(old)
+            self.large_payloads_size += _large_size(key, value) - _large_size(key, old)
         else:
             self._change(family, key, value)
 
@@ -290,6 +297,7 @@ class Overlay:
             family.note(key)
             family.created[key] = value
             self.size += ENTRY_SIZE + _extra_size(value)
+            self.large_payloads_size += _large_size(key, value)
 
     def delete(self, key: bytes) -> None:
         self._add_to_digest(key, _DELETED)
@@ -303,6 +311,7 @@ class Overlay:
         else:
             del family.created[key]
             self.size -= ENTRY_SIZE + _extra_size(old)
+            self.large_payloads_size -= _large_size(key, old)
 
     def _add_to_digest(self, key: bytes, value: bytes) -> None:
         self._digest_parts.append(key)
@@ -367,8 +376,9 @@ class Overlay:
         """Freezes the current changes and returns them. Later changes go to a new layer."""
         for held_back in (keys.TASK, keys.READY, keys.CLAIM, keys.PAGE):
             self._write_out(held_back)
-        self._writing_size = self.size
+        self.writing_size = self.size
         self.size = 0
+        self.large_payloads_size = 0
         parts: list[dict[bytes, Value]] = []
         for family in (*self._by_byte, *self._by_queue.values()):
             if family.created or family.changed or family.writing:
@@ -408,7 +418,7 @@ class Overlay:
             for key, queue_family in self._by_queue.items()
             if queue_family.created or queue_family.changed
         }
-        self._writing_size = 0
+        self.writing_size = 0
 
 
 def _merged(
@@ -433,6 +443,11 @@ def _merged(
         if len(found) >= limit:
             return found[:limit]
     return found + buffered[position : position + limit - len(found)]
+
+
+def _large_size(key: bytes, value: bytes) -> int:
+    """Returns the size of a value if it is a large payload, and otherwise 0."""
+    return len(value) if key[0] == _PAYLOAD and len(value) >= LARGE_PAYLOAD_SIZE else 0
 
 
 def _extra_size(value: bytes) -> int:
