@@ -16,14 +16,27 @@ import uvloop
 from bench.peers.system import START_SECS, Connect, Connection, System
 
 PRODUCERS, WORKERS = range(2), range(2, 4)  # the numbers of the client processes
-# A producer has so many batches of so many tasks unconfirmed.
-BATCH_COUNT, BATCH_SIZE = 5, 100
-# Producers pause while they are so many tasks ahead. Else they take the processors from the
-# workers, and fill a queue instead of ending life cycles.
-AHEAD_COUNT_MAX = 5_000
+# A producer has so many batches unconfirmed.
+BATCH_COUNT = 5
 WARM_SECS = 0.5
+_PAUSE_SECS = 0.01
 
 Figures = dict[str, float]
+
+
+class Flow(NamedTuple):
+    """How tasks pass from producers to workers in `life_cycles`."""
+
+    # The tasks of one submit.
+    batch_size: int = 100
+    # Workers pause while fewer tasks wait.
+    backlog_count: int = 0
+    # Producers pause while they are so many more tasks ahead. Else they take the processors from
+    # the workers, and fill a queue instead of ending life cycles.
+    ahead_count_max: int = 5_000
+
+
+_USUAL_FLOW = Flow()
 
 
 class Queue(NamedTuple):
@@ -59,13 +72,18 @@ def passing_queue(system: System) -> Iterator[Queue]:
     queue.use(lambda connection: connection.discard())
 
 
-def life_cycles(system: System, queue: Queue, size: int, secs: float) -> Figures:
+def life_cycles(
+    system: System, queue: Queue, size: int, secs: float, flow: Flow = _USUAL_FLOW
+) -> Figures:
     """Two producers and two workers: completed tasks per second, and the processor time of each
     task in nodes and clients. `confirmed` counts all submits, also those of the warm-up."""
     context = multiprocessing.get_context("fork")
     counts = context.RawArray("q", len(PRODUCERS) + len(WORKERS))
+    has_ended = context.RawValue("b", False)
     clients = [
-        context.Process(target=_client, args=(queue, number, counts, size), daemon=True)
+        context.Process(
+            target=_client, args=(queue, number, counts, has_ended, size, flow), daemon=True
+        )
         for number in (*PRODUCERS, *WORKERS)
     ]
 
@@ -80,13 +98,14 @@ def life_cycles(system: System, queue: Queue, size: int, secs: float) -> Figures
     try:
         deadline = time.monotonic() + START_SECS
         # Until then the queue may still be filling, and submits would count without their tasks.
-        while sample()[1] < AHEAD_COUNT_MAX and time.monotonic() < deadline:
+        while sample()[1] < flow.ahead_count_max and time.monotonic() < deadline:
             time.sleep(0.2)
         time.sleep(WARM_SECS)
         before = sample()
         time.sleep(secs)
         taken, count, nodes, own = (now - then for now, then in zip(sample(), before, strict=True))
     finally:
+        has_ended.value = True
         for client in clients:
             client.terminate()
         for client in clients:
@@ -101,21 +120,29 @@ def life_cycles(system: System, queue: Queue, size: int, secs: float) -> Figures
     }
 
 
-def _client(queue: Queue, number: int, counts: Any, size: int) -> None:
+def _client(queue: Queue, number: int, counts: Any, has_ended: Any, size: int, flow: Flow) -> None:
     """A producer or worker, until SIGTERM. It counts its tasks in `counts[number]`."""
     payload = os.urandom(size)
 
+    def surplus() -> int:
+        """Returns how many tasks wait beyond the backlog."""
+        submitted = sum(counts[producer] for producer in PRODUCERS)
+        completed = sum(counts[worker] for worker in WORKERS)
+        return int(submitted - completed - flow.backlog_count)
+
     def done(count: int) -> None:
         counts[number] += count
+        # Blocking the event loop pauses the client of any system.
+        while flow.backlog_count and surplus() < 0 and not has_ended.value:
+            time.sleep(_PAUSE_SECS)
 
     async def produce(connection: Connection) -> None:
         while True:
-            ahead = sum(counts[n] for n in PRODUCERS) - sum(counts[n] for n in WORKERS)
-            if ahead > AHEAD_COUNT_MAX:
-                await asyncio.sleep(0.01)
+            if surplus() > flow.ahead_count_max:
+                await asyncio.sleep(_PAUSE_SECS)
             else:
-                await connection.submit(payload, BATCH_SIZE)
-                done(BATCH_SIZE)
+                await connection.submit(payload, flow.batch_size)
+                counts[number] += flow.batch_size
 
     async def run(connection: Connection) -> None:
         if number in WORKERS:
@@ -128,6 +155,8 @@ def _client(queue: Queue, number: int, counts: Any, size: int) -> None:
         os._exit(0)  # the clients of the peers complain of each answer that comes after this
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    if number in WORKERS:
+        done(0)  # waits until the backlog is filled
     queue.use(run)
 
 

@@ -68,6 +68,12 @@ _PANELS = (
     Panel(
         "aged", "Aged cluster: a backlog, tasks of mixed sizes", lambda row: _each(row["figures"])
     ),
+    Panel("batches-10k", "Batches of 10 KiB tasks", lambda row: _each(row["figures"])),
+    Panel(
+        "batches-10k-backlog",
+        "Batches of 10 KiB tasks, with a backlog",
+        lambda row: _each(row["figures"]),
+    ),
     Panel("plain", "Tasks completed, from a loop of submits", _loop),
     Panel("steps", "Workflows of ten steps", lambda row: _each(row["figures"])),
     Panel("celery", "Tasks run by Celery, with each broker", _celery),

@@ -35,14 +35,26 @@ def aged(row: Row) -> Iterator[Line]:
         yield from _memory("in the fresh cluster", fresh_figures)
 
 
-def large_batches(row: Row) -> Iterator[Line]:
+def batches_10k(row: Row) -> Iterator[Line]:
+    return _large_batches("batches of 10 KiB tasks", row)
+
+
+def batches_10k_backlog(row: Row) -> Iterator[Line]:
+    return _large_batches(f"batches of 10 KiB tasks while {row['waiting']:,} wait", row)
+
+
+def batches_100k(row: Row) -> Iterator[Line]:
+    return _large_batches("batches of 100 KiB tasks", row)
+
+
+def _large_batches(load: str, row: Row) -> Iterator[Line]:
     yield compared_line(
-        "batches of 10 KiB tasks (and what each node writes per byte of payload)",
+        f"{load} (and what each node writes per byte of payload)",
         row["figures"],
         "rate",
         "{rate:,.0f}/s ({written_1:.2f}, {written_2:.2f} and {written_3:.2f} bytes)",
     )
-    yield from _memory("with batches of 10 KiB tasks", row["figures"])
+    yield from _memory(f"with {load}", row["figures"])
 
 
 def many_queues(row: Row) -> Iterator[Line]:
@@ -157,7 +169,9 @@ def idle(row: Row) -> Iterator[Line]:
 
 LINES = {
     "aged": aged,
-    "batches-10k": large_batches,
+    "batches-10k": batches_10k,
+    "batches-10k-backlog": batches_10k_backlog,
+    "batches-100k": batches_100k,
     "many-queues": many_queues,
     "one-at-a-time": one_at_a_time,
     "catch-up": catch_up,

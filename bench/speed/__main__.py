@@ -3,12 +3,15 @@
 import signal
 import subprocess
 import tempfile
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import click
 
 from bench.harness.earlier import ROOT, tree_of
 from bench.peers import installed, ours
+from bench.report.markdown import Row
 from bench.report.record import circumstances, finish
 from bench.report.speed import print_figures
 from bench.speed import clusters, programs
@@ -16,18 +19,19 @@ from bench.speed.catch_up import catch_up
 from bench.speed.idle import idle
 from bench.speed.one_at_a_time import one_at_a_time
 from bench.speed.plan import Plan
+from bench.speed.shapes import BATCHES
 from bench.workflows import systems
 from bench.workflows.tables import TEMPORAL
 
 # The benchmarks by name, ordered from the quickest to the slowest.
-_PARTS = {
+_PARTS: dict[str, Callable[[Plan], Row]] = {
     "imports": programs.imports,
     "idle": idle,
     "loop": programs.loop,
     "one-at-a-time": one_at_a_time,
     "asks": programs.asks,
     "children": programs.children,
-    "batches-10k": clusters.large_batches,
+    **{part: partial(clusters.large_batches, part) for part in BATCHES},
     "aged": clusters.aged,
     "many-queues": clusters.many_queues,
     "catch-up": catch_up,
@@ -55,7 +59,7 @@ def main(
     """Measure a cluster that is in use, in turns with another version and with other systems."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
     parts = only or tuple(_PARTS)
-    if peers and ("aged" in parts or "batches-10k" in parts):
+    if peers and any(part == "aged" or part in BATCHES for part in parts):
         installed.check(installed.FOLDER, [installed.RABBITMQ, installed.NATS])
     if peers and "asks" in parts:
         systems.check(systems.FOLDER, [TEMPORAL])

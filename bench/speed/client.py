@@ -17,9 +17,7 @@ from bench.peers.loads import Figures, life_cycles, passing_queue
 from bench.peers.running import RunningProgram
 from bench.peers.system import Connect, System
 from bench.speed import steady
-from bench.speed.shapes import SHAPES, Traffic
-
-LARGE_SIZE = 10 * 1024
+from bench.speed.shapes import BATCHES, SHAPES, Batches, Traffic
 
 
 class Client(RunningProgram):
@@ -42,7 +40,8 @@ def main() -> None:
     if part in SHAPES:
         _serve_steady(name, address, Traffic(SHAPES[part]))
     else:
-        _serve_batches(System(name, "", address, _connect_of(name), list(map(int, pids))))
+        system = System(name, "", address, _connect_of(name), list(map(int, pids)))
+        _serve_batches(system, BATCHES[part])
 
 
 def _connect_of(name: str) -> Connect:
@@ -51,11 +50,11 @@ def _connect_of(name: str) -> Connect:
     return rabbitmq.connect if name == rabbitmq.NAME else jetstream.connect
 
 
-def _serve_batches(system: System) -> None:
+def _serve_batches(system: System, batches: Batches) -> None:
     for line in sys.stdin:
         _, secs = line.split()
         with passing_queue(system) as queue:
-            figures = life_cycles(system, queue, LARGE_SIZE, float(secs))
+            figures = life_cycles(system, queue, batches.payload_size, float(secs), batches.flow)
         print(json.dumps(figures), flush=True)
 
 

@@ -1,4 +1,4 @@
-"""The parts that load a cluster fully: `aged`, `batches-10k` and `many-queues`."""
+"""The parts that load a cluster fully: `aged`, `many-queues`, and the batches of large tasks."""
 
 import sys
 import tempfile
@@ -17,10 +17,10 @@ from bench.peers.loads import Figures
 from bench.peers.system import NODE_COUNT, System, cpu_secs
 from bench.report.markdown import Row
 from bench.report.speed import FRESH
-from bench.speed.client import LARGE_SIZE, Client
+from bench.speed.client import Client
 from bench.speed.nodes import PeakMemory, rest
 from bench.speed.plan import Plan
-from bench.speed.shapes import SHAPES
+from bench.speed.shapes import BATCHES, SHAPES
 from bench.speed.steady import TIMEOUT_SECS
 from taskq.limits import MIB
 
@@ -76,15 +76,16 @@ def many_queues(plan: Plan) -> Row:
     return {"waiting": waiting, "fill_rates": fill_rates, "figures": figures}
 
 
-def large_batches(plan: Plan) -> Row:
-    """Measures the load of `batches` with payloads of 10 KiB."""
+def large_batches(part: str, plan: Plan) -> Row:
+    """Measures the load of `batches` with the large payloads of `BATCHES[part]`."""
+    size, flow = BATCHES[part]
     with ExitStack() as stack:
         peers = _start_peers(stack) if plan.has_peers else []
-        part = "batches-10k"
         clients = {name: _start(stack, tree, part, {}) for name, tree in plan.trees.items()}
         clients |= {peer.name: Client(stack, ROOT, peer, part) for peer in peers}
-        turns = {name: partial(_batches_turn, clients[name], plan.secs) for name in clients}
+        turns = {name: partial(_batches_turn, clients[name], size, plan.secs) for name in clients}
         return {
+            "waiting": flow.backlog_count,
             "versions": {peer.name: peer.version for peer in peers},
             "figures": medians_of(turns, plan.rounds),
         }
@@ -136,7 +137,7 @@ def _turn(client: Client, part: str, secs: float) -> Figures:
     return figures | client.run("count")
 
 
-def _batches_turn(client: Client, secs: float) -> Figures:
+def _batches_turn(client: Client, payload_size: int, secs: float) -> Figures:
     """Counts bytes until the nodes are at rest, so that postponed writes are included."""
     system = client.system
     written_before = system.written_sizes()
@@ -150,7 +151,7 @@ def _batches_turn(client: Client, secs: float) -> Figures:
     if is_taskq:
         count = _total(system, "submitted") - submitted_before
     figures["memory_mib"] = memory.mib
-    return figures | _written(system, written_before, count * LARGE_SIZE)
+    return figures | _written(system, written_before, count * payload_size)
 
 
 def _written(system: System, before: list[int], payload_size: float) -> Figures:

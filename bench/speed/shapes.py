@@ -1,8 +1,10 @@
-"""The queues, payloads and ids of the loads that run with a backlog."""
+"""The queues, payloads and ids of the loads that keep a cluster fully busy."""
 
 import random
 from itertools import cycle, islice
 from typing import NamedTuple
+
+from bench.peers.loads import Flow
 
 # Tasks of one submit. Equally many are then claimed and completed.
 BATCH_COUNT = 200
@@ -46,6 +48,21 @@ SHAPES = {
         fill_batch_count=10,
         has_probe=True,
     ),
+}
+
+
+class Batches(NamedTuple):
+    """A load of separate producers and workers, with one queue."""
+
+    payload_size: int
+    flow: Flow
+
+
+# In each of these loads, producers may be about 50 MiB ahead.
+BATCHES = {
+    "batches-10k": Batches(10_240, Flow()),
+    "batches-10k-backlog": Batches(10_240, Flow(backlog_count=20_000)),
+    "batches-100k": Batches(102_400, Flow(batch_size=10, ahead_count_max=500)),
 }
 
 

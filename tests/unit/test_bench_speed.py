@@ -13,7 +13,7 @@ from bench.report.markdown import Row
 from bench.report.page import page
 from bench.report.plot import plot
 from bench.speed.ledger import Ledger
-from bench.speed.shapes import CLAIM_COUNT, SHAPES, Traffic
+from bench.speed.shapes import BATCHES, CLAIM_COUNT, SHAPES, Traffic
 
 OLD = "taskq at abc"
 STATES = {"ready": 800, "leased": 0, "completed": 150, "dead": 0}
@@ -54,10 +54,13 @@ CASES = {
         "300/s (0.33 x the 900/s when fresh)",
         "1.50 x the rate",
     ),
-    "batches-10k": (
-        {"taskq": large(150, 2.3), OLD: large(100, 2)},
-        "150/s (1.00, 2.30 and 1.00 bytes)",
-        "1.50 x the rate",
+    **dict.fromkeys(
+        BATCHES,
+        (
+            {"taskq": large(150, 2.3), OLD: large(100, 2)},
+            "150/s (1.00, 2.30 and 1.00 bytes)",
+            "1.50 x the rate",
+        ),
     ),
     "many-queues": (
         {
@@ -141,9 +144,7 @@ def test_a_part_shows_its_figures_and_ratios(part: str, capsys: pytest.CaptureFi
     assert ratio in printed
 
 
-@pytest.mark.parametrize(
-    "part", ["aged", "batches-10k", "many-queues", "one-at-a-time", "catch-up"]
-)
+@pytest.mark.parametrize("part", ["aged", *BATCHES, "many-queues", "one-at-a-time", "catch-up"])
 def test_memory_is_compared_only_between_versions_of_taskq(part: str) -> None:
     figures = {}
     for name, medians in CASES[part][0].items():
@@ -193,6 +194,15 @@ def test_the_plot_the_figures_and_the_ratio_agree() -> None:
         ("RabbitMQ", "250"),
         ("taskq", "200"),
         ("taskq, fresh", "900"),
+    ]
+
+
+def test_the_plot_shows_large_tasks_without_and_with_a_backlog() -> None:
+    rows = [result(part, CASES[part][0]) for part in BATCHES]
+    titles = ElementTree.fromstring(plot({"speed": rows}, "1.2.0")).findall(".//*[@class='title']")
+    assert [title.text for title in titles] == [
+        "Batches of 10 KiB tasks",
+        "Batches of 10 KiB tasks, with a backlog",
     ]
 
 
