@@ -17,6 +17,7 @@ A "shape" is the converter for one annotation. The main modules are:
 - `multidicts`: refuses mappings with several values for a key.
 - `lazy_text`: treats Django's lazy text as a string.
 - `difference`: checks that a value would arrive unchanged.
+- `columns`: proves that for many similar values at once.
 - `misfits`: handles results that do not match their annotation.
 - `reading`: makes repeated reads of the same data return equal values.
 - `order`: makes equal values produce identical data.

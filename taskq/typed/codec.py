@@ -361,10 +361,10 @@ def _flaw_of_container(
                 return _Flaw(flaw.problem, path=f"[{index}]{flaw.path}")
         return None
     for key, member in value.items():
-        is_ascii_key = type(key) is str and key.isascii()
+        is_ascii_key = isinstance(key, str) and key.isascii()
         if not is_ascii_key and (flaw := _flaw_of_key(codec, key)):
             return flaw
-        if type(member) is str and member.isascii():
+        if member is None or (isinstance(member, str) and member.isascii()):
             continue
         if flaw := _find_flaw(codec, member, depth):
             return _Flaw(flaw.problem, path=f"[{_key_text(key)}]{flaw.path}")

@@ -34,6 +34,7 @@ from taskq.typed.multidicts import refuse_repeated_keys
 from taskq.typed.reading import current
 from taskq.typed.schemas import Definitions, JsonSchema, any_of
 from taskq.typed.shape import (
+    MANY,
     Changed,
     ClassShape,
     Mismatch,
@@ -47,6 +48,8 @@ from taskq.typed.untyped import Untyped
 
 # The classes that are accepted for any collection annotation.
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
+# This is inserted into any error about a key: "prices has a key that is a str".
+_KEY_PLACE = " has a key that"
 
 
 class CollectionShape(ClassShape):
@@ -62,12 +65,12 @@ class CollectionShape(ClassShape):
         return isinstance(value, self._kind)
 
     def write(self, value: object) -> Any:
-        data = self._convert_each(self._member.write, value)
+        data = self._convert_each(self._member.write_all, self._member.write, value)
         # Sort sets, so that equal sets produce identical data in every process.
         return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
 
     def read(self, data: object) -> Any:
-        members = self._convert_each(self._member.read, data)
+        members = self._convert_each(self._member.read_all, self._member.read, data)
         if self._kind not in (set, frozenset):
             return self._kind(members)
         try:
@@ -81,9 +84,16 @@ class CollectionShape(ClassShape):
     def part(self, key: str | int) -> Shape:
         return self._member
 
-    def _convert_each(self, convert: Callable[[Any], Any], members: object) -> list[Any]:
+    def _convert_each(
+        self,
+        convert_all: Callable[[list[Any]], list[Any] | None],
+        convert: Callable[[Any], Any],
+        members: object,
+    ) -> list[Any]:
         if not isinstance(members, COLLECTIONS):
             raise self.wrong_type(members)
+        if len(members) >= MANY and (converted := convert_all(list(members))) is not None:
+            return converted
         return [convert_part(f"[{index}]", convert, member) for index, member in enumerate(members)]
 
     def schema(self, definitions: Definitions) -> JsonSchema:
@@ -159,26 +169,31 @@ class DictShape(Shape):
 
     def write(self, value: Any) -> Any:
         refuse_repeated_keys(value)
-        data = self._convert_each(self._write_key, self._member.write, value)
+        member = self._member
+        data = self._convert_each(self._write_key, member.write_all, member.write, value)
         if len(data) != len(value):
             raise Changed("has two keys that would arrive as one", "use keys of one type")
         return data
 
     def read(self, data: object) -> Any:
-        return self._kind(self._convert_each(self._read_key, self._member.read, data))
+        member = self._member
+        return self._kind(self._convert_each(self._read_key, member.read_all, member.read, data))
 
     def _convert_each(
         self,
         convert_key: Callable[[Any], Any],
+        convert_all: Callable[[list[Any]], list[Any] | None],
         convert_member: Callable[[Any], Any],
         mapping: object,
     ) -> dict[Any, Any]:
         if not isinstance(mapping, Mapping):
             raise self.wrong_type(mapping)
+        if len(mapping) >= MANY and (members := convert_all(list(mapping.values()))) is not None:
+            keys = [convert_part(_KEY_PLACE, convert_key, key) for key in mapping]
+            return dict(zip(keys, members, strict=True))
         converted = {}
         for key, member in mapping.items():
-            # The first argument is inserted into any error: "prices has a key that is a str".
-            new_key = convert_part(" has a key that", convert_key, key)
+            new_key = convert_part(_KEY_PLACE, convert_key, key)
             if type(member) in self._member.kept_types:
                 converted[new_key] = member
             else:

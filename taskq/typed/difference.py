@@ -203,13 +203,14 @@ def field_names(value: Any) -> Iterable[str] | None:
     kind: Any = type(value)
     if kind in PLAIN:
         return None
-    names = _declared_names(kind)
+    names = declared_names(kind)
     extra = names is not None and getattr(value, "__pydantic_extra__", None)
     return (*(names or ()), *extra) if extra else names
 
 
 @lru_cache(maxsize=1024)  # pydantic's classes are slow to say that they lack an attribute.
-def _declared_names(kind: Any) -> tuple[str, ...] | None:
+def declared_names(kind: Any) -> tuple[str, ...] | None:
+    """Does the same as `field_names` for a class, and so omits pydantic's extra fields."""
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind) if field.compare)
     if hasattr(kind, "__attrs_attrs__"):
@@ -236,7 +237,11 @@ def _class_name(kind: type) -> tuple[str, str]:
 
 def model_fields(value: object) -> Mapping[str, Any]:
     """Returns pydantic's description of each field of an object, by name."""
-    kind = type(value)
+    return declared_fields(type(value))
+
+
+def declared_fields(kind: type) -> Mapping[str, Any]:
+    """Does the same as `model_fields` for a class."""
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
 
 

@@ -16,11 +16,16 @@ import importlib
 import inspect
 import json
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from datetime import date, datetime
+from decimal import Decimal
 from functools import cached_property
 from itertools import chain, repeat
+from types import GenericAlias
 from typing import Any, NamedTuple
+from uuid import UUID
 
+from taskq.typed.columns import Columns
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.lazy_text import json_default
 from taskq.typed.model_schemas import PydanticInput, struct_input
@@ -31,6 +36,7 @@ from taskq.typed.reading import Additions, Reading, changes, current, filled, la
 from taskq.typed.scalars import textual
 from taskq.typed.schemas import ACCEPTS, Definitions, JsonSchema
 from taskq.typed.shape import (
+    MANY,
     Changed,
     ClassShape,
     Mismatch,
@@ -40,10 +46,12 @@ from taskq.typed.shape import (
     unreadable,
 )
 from taskq.typed.unset import add_unset_notes, apply_unset_notes
-from taskq.typed.zones import with_zone_notes, with_zones
+from taskq.typed.zones import with_all_zone_notes, with_zone_notes, with_zones
 
 # The types of the nodes in a pydantic core schema that have fields.
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
+# Common types that cannot contain a model.
+_SCALARS = frozenset({type(None), bool, int, float, str, date, datetime, Decimal, UUID})
 # The attribute that tells whether pydantic has finished building a class.
 _COMPLETE = "__pydantic_complete__"
 # This lock is held while `_timeless_validator` temporarily modifies pydantic classes.
@@ -98,6 +106,8 @@ class _Model(ClassShape):
     _WHOLE_FORMS: tuple[dict[str, Any], ...] = ({},)
     # The class with its type arguments.
     _annotation: Any
+    # Whether the class has fields, and the library alone builds its instances.
+    _is_plain_class = True
 
     def write(self, value: object) -> Any:
         if not self.owns(value):
@@ -108,6 +118,8 @@ class _Model(ClassShape):
             # converted to a string.
             text_shape = textual(type(value))
             value = self.read(text_shape.write(value) if text_shape else value)
+        if self._is_plain_class and _has_many(value) and (written := self.write_all([value])):
+            return written[0]
         try:
             return self._dump(value)
         except (TypeError, ValueError) as error:
@@ -118,6 +130,44 @@ class _Model(ClassShape):
             raise
         except Exception as error:
             raise unreadable(self.title, error) from error
+
+    def write_all(self, values: list[Any]) -> list[Any] | None:
+        if not self._is_plain_class or set(map(type, values)) != {self._kind}:
+            return None
+        try:
+            sent = Columns(values)
+            forms = self._first_forms(values, sent)
+            data = [
+                self.unchecked(value, **form) for value, form in zip(values, forms, strict=True)
+            ]
+            if not sent.equals(Columns(self._load_all(_json_text(data)))):
+                return None
+        except Exception:  # noqa: BLE001 - `write` reports the error with its place
+            return None
+        if self._traits.has_sets:
+            data = list(map(sets_sorted, data, values, strict=True))
+        if sent.has_unset:
+            for member, value, form in zip(data, values, forms, strict=True):
+                self._note_unset(member, value, form)
+        return with_all_zone_notes(data, values, sent.moments) if self._traits.has_times else data
+
+    def _first_forms(self, values: list[Any], columns: Columns) -> list[dict[str, Any]]:
+        """Returns the preferred form of each value. It depends only on the unset fields."""
+        if columns.has_unset:
+            return [self._forms(value)[0] for value in values]
+        return [self._forms(values[0])[0]] * len(values)
+
+    def read_all(self, data: list[Any]) -> list[Any] | None:
+        if not self._is_plain_class:
+            return None
+        try:
+            first = self._read(data[0])  # This resolves the forward references for `_traits`.
+            if current.get() is not None and (self._traits.generated or self._traits.is_timed):
+                return None  # The `Reading` has to see each value.
+            rest = self._load_all(_json_text(data[1:]))
+        except Exception:  # noqa: BLE001 - `read` reports the error with its place
+            return None
+        return [first, *map(self._with_notes, rest, data[1:], strict=True)]
 
     def read(self, data: object) -> Any:
         value = self._read(data)
@@ -196,7 +246,10 @@ class _Model(ClassShape):
             text = _json_text(data)
         except TypeError, ValueError:
             raise self.wrong_type(data) from None
-        value = self._load(text)
+        return self._with_notes(self._load(text), data)
+
+    def _with_notes(self, value: object, data: object) -> Any:
+        """Applies the notes of `data` to the value that the library has read from it."""
         traits = self._traits
         if not ((traits.has_times or traits.has_defaults) and has_notes(data)):
             return value
@@ -218,9 +271,12 @@ class _Model(ClassShape):
         # untyped field. Such a set arrives as a list, however, and so appears in `changed_parts`.
         if changed_parts or self._traits.has_sets:
             data = sets_sorted(data, value)
+        self._note_unset(data, value, form)
+        return with_zone_notes(data, value) if self._traits.has_times else data
+
+    def _note_unset(self, data: object, value: object, form: dict[str, Any]) -> None:
         if self._traits.has_defaults and "exclude_unset" not in form and not old_conversions.get():
             add_unset_notes(data, value)
-        return with_zone_notes(data, value) if self._traits.has_times else data
 
     def _with_remade(
         self, changed_parts: list[Difference], data: object, arrived: object
@@ -270,6 +326,10 @@ class _Model(ClassShape):
         """Builds a validated value from a JSON string. Raises Mismatch if the input is invalid."""
         raise NotImplementedError
 
+    def _load_all(self, text: str) -> list[Any]:
+        """Builds validated values from a JSON array. Raises the library's own errors."""
+        raise NotImplementedError
+
     @cached_property
     def _traits(self) -> _Traits:
         """Inspects the class. Use it only after a read has resolved the forward references."""
@@ -309,6 +369,11 @@ class _Struct(_Model):
             raise Mismatch(f"is not a valid {self.title}: {error}") from None
         except (TypeError, NameError) as error:
             raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
+
+    def _load_all(self, text: str) -> list[Any]:
+        list_annotation = GenericAlias(list, (self._annotation,))
+        values: list[Any] = self._msgspec.json.decode(text, type=list_annotation)
+        return values
 
     @cached_property
     def _traits(self) -> _Traits:
@@ -352,6 +417,7 @@ class _Pydantic(_Model):
         self._tuples = {name for name, field in fields.items() if isinstance(field.default, tuple)}
         self._pydantic = importlib.import_module("pydantic")
         self._annotation = annotation
+        self._is_plain_class = issubclass(kind, self._pydantic.BaseModel)
         self._adapter = self._pydantic.TypeAdapter(annotation)
         supports_by_name = "by_name" in inspect.signature(self._adapter.validate_json).parameters
         self._options = {"by_name": True} if supports_by_name else {}
@@ -435,6 +501,14 @@ class _Pydantic(_Model):
             place = "".join(f"[{key}]" if type(key) is int else f".{key}" for key in first["loc"])
             raise Mismatch(f"is not valid for {self.title}: {first['msg']}", place) from None
 
+    def _load_all(self, text: str) -> list[Any]:
+        values: list[Any] = self._list_adapter.validate_json(text, **self._options)
+        return values
+
+    @cached_property
+    def _list_adapter(self) -> Any:
+        return self._pydantic.TypeAdapter(GenericAlias(list, (self._annotation,)))
+
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
         usual = self._adapter.json_schema()
         core = self._adapter.core_schema
@@ -451,6 +525,7 @@ class _TableRow(_Pydantic):
 
     def __init__(self, kind: Any, annotation: object) -> None:
         super().__init__(kind, annotation)
+        self._is_plain_class = False
         self._columns = {}
         for name, field in kind.model_fields.items():
             # Skip the columns whose type pydantic does not support.
@@ -477,6 +552,11 @@ class _TableRow(_Pydantic):
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
         return self._adapter.json_schema(), {}
+
+
+def _has_many(model: object) -> bool:
+    """Returns whether a field of a model is a long list or dict."""
+    return any(type(part) in (list, tuple, dict) and len(part) >= MANY for part in parts_of(model))
 
 
 def _refuse_binary(value: object, place: str = "", owners: tuple[int, ...] = ()) -> None:
@@ -533,17 +613,17 @@ def _can_omit_unset(value: object) -> bool:
     Only then can the unset fields be omitted. Other defaults must be sent, because they may vary,
     like today's date, or may distinguish the members of a union.
     """
-    if isinstance(value, dict):
-        value = list(value.values())
-    if isinstance(value, list | tuple | set | frozenset):
-        return all(map(_can_omit_unset, value))
     set_fields = getattr(value, "model_fields_set", None)
-    if set_fields is None:
-        return True
-    for name, field_value in vars(value).items():
-        if name in set_fields:
-            if not _can_omit_unset(field_value):
+    parts: Iterable[object]
+    if set_fields is not None:
+        parts = vars(value).values()
+        for name, part in vars(value).items():
+            if part is not None and name not in set_fields:
                 return False
-        elif field_value is not None:
-            return False
-    return True
+    elif isinstance(value, dict):
+        parts = value.values()
+    elif isinstance(value, list | tuple | set | frozenset):
+        parts = value
+    else:
+        return True
+    return all(_can_omit_unset(part) for part in parts if type(part) not in _SCALARS)

@@ -112,7 +112,14 @@ def _collect_strings(members: Iterable[object], strings: list[str]) -> None:
         if isinstance(member, str):
             strings.append(member)
         elif isinstance(member, dict):
-            _collect_strings(chain.from_iterable(member.items()), strings)
+            # Most entries are scalars, so this loop handles them without a call.
+            for key, value in member.items():
+                if isinstance(key, str):
+                    strings.append(key)
+                if isinstance(value, str):
+                    strings.append(value)
+                elif type(value) not in _UNNOTED:
+                    _collect_strings((value,), strings)
         elif isinstance(member, (list, tuple)):
             _collect_strings(member, strings)
 

@@ -18,6 +18,9 @@ from taskq.typed.schemas import Definitions, JsonSchema
 
 log = logging.getLogger("taskq.client")
 
+# From this length on, converting the members of a collection at once is faster than one by one.
+MANY = 8
+
 # While this is true, error messages omit anything that could reveal part of a value: dict keys, and
 # the details from a class's validators.
 is_secret: ContextVar[bool] = ContextVar("taskq_is_secret", default=False)
@@ -95,6 +98,17 @@ class Shape:
     def read(self, data: object) -> Any:
         """Converts plain data to a value. Raises Mismatch if it does not match the annotation."""
         raise NotImplementedError
+
+    def write_all(self, values: list[Any]) -> list[Any] | None:
+        """Returns what `write` gives for each value, if the shape can convert them all at once.
+
+        Otherwise it returns None. It never raises Mismatch, so errors always come from `write`.
+        """
+        return None
+
+    def read_all(self, data: list[Any]) -> list[Any] | None:
+        """Does for `read` what `write_all` does for `write`."""
+        return None
 
     def unchecked(self, value: object) -> Any:
         """Converts a value like `write`, but may skip the check that it can be read back.

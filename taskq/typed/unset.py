@@ -6,9 +6,10 @@ as set, and `model_dump(exclude_unset=True)` would overwrite data in a partial u
 
 from collections import deque
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any
 
-from taskq.typed.difference import field_names, model_fields
+from taskq.typed.difference import declared_fields, declared_names
 from taskq.typed.notes import Note, note_of, noted
 
 UNSET = Note("unset")
@@ -17,12 +18,18 @@ UNSET = Note("unset")
 def add_unset_notes(data: object, value: object) -> None:
     """Notes the keys of unset fields, in the data that pydantic has just written for `value`."""
     for model, fields, names in _models_in(value, data):
-        unset = {key for key, name in names.items() if name not in model.__pydantic_fields_set__}
+        set_names = model.__pydantic_fields_set__
+        unset = {key for key, name in names.items() if name not in set_names}
         if unset:
             entries = list(fields.items())
             fields.clear()
             for key, member in entries:
-                fields[noted(key, UNSET) if key in unset else key] = member
+                fields[_unset_key(key) if key in unset else key] = member
+
+
+@lru_cache(maxsize=1024)
+def _unset_key(key: str) -> str:
+    return noted(key, UNSET)
 
 
 def apply_unset_notes(value: object, data: object) -> None:
@@ -45,7 +52,8 @@ def _models_in(value: Any, data: Any) -> Iterator[tuple[Any, dict[str, Any], dic
     elif type(data) is dict:
         names = _names_by_key(value, data)
         for key, name in names.items():
-            yield from _models_in(getattr(value, name, None), data[key])
+            if type(data[key]) in (dict, list):
+                yield from _models_in(getattr(value, name, None), data[key])
         if hasattr(value, "__pydantic_fields_set__"):
             yield value, data, names
 
@@ -61,11 +69,20 @@ def _pairs(collection: Any, data: Any) -> Iterator[tuple[Any, Any]]:
 
 def _names_by_key(record: object, data: dict[str, Any]) -> dict[str, str]:
     """Returns the name of each field that the data has, by its key there, which may be an alias."""
-    fields = model_fields(record)
     names = {}
-    for name in field_names(record) or ():
-        alias = getattr(fields.get(name), "serialization_alias", None)
+    extra = getattr(record, "__pydantic_extra__", None) or ()
+    for name, alias in (*_aliases(type(record)), *zip(extra, extra, strict=True)):
         key = alias if alias in data else name
         if key in data:
             names[key] = name
     return names
+
+
+@lru_cache(maxsize=1024)
+def _aliases(kind: type) -> list[tuple[str, str]]:
+    """Returns each field's name, with its alias for serializing or else with its name again."""
+    fields = declared_fields(kind)
+    return [
+        (name, getattr(fields.get(name), "serialization_alias", None) or name)
+        for name in declared_names(kind) or ()
+    ]

@@ -95,6 +95,26 @@ def with_zone_notes(data: object, model: object) -> Any:
     return with_strings(data, add_note) if has_zones else data
 
 
+def with_all_zone_notes(data: list[Any], models: list[Any], moments: list[Moment]) -> Any:
+    """Works like `with_zone_notes` for many models, given all their datetimes and times."""
+    samples = {(id(moment.tzinfo), moment.fold): moment for moment in moments}
+    notes = {key: zone_note(moment) for key, moment in samples.items()}
+    if set(notes.values()) <= {NO_NOTE}:
+        return data
+    pairs = {(moment.isoformat(), notes[id(moment.tzinfo), moment.fold]) for moment in moments}
+    note_by_text = dict(pairs)
+    if len(note_by_text) < len(pairs):  # Equal texts have different notes, so their order matters.
+        return list(map(with_zone_notes, data, models, strict=True))
+
+    def add_note(text: str) -> str:
+        if ":" not in text:
+            return text
+        note = note_by_text.get(text) or note_by_text.get(_standard_text(text))
+        return text if note is None else noted(text, note)
+
+    return with_strings(data, add_note)
+
+
 def with_zones(model: object, data: object) -> Any:
     """Returns a model that a library has just read from `data`, with the zones of the notes."""
     notes: defaultdict[str, deque[Note]] = defaultdict(deque)
