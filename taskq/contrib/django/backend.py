@@ -26,7 +26,7 @@ from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask, SubmitTask
 from taskq.contrib.django import discovery, results
-from taskq.contrib.django.commit import after_commit
+from taskq.contrib.django.commit import after_commit, submit_after_commit, submit_now
 from taskq.contrib.django.framework import (
     BaseTaskBackend,
     InvalidTask,
@@ -37,6 +37,7 @@ from taskq.contrib.django.framework import (
     signals_named,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
+from taskq.contrib.django.submits import Submit
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.encryption import Encrypted, opened, place_of_payload
 from taskq.limits import FRAME_SIZE_MAX, KIB, MIB
@@ -130,20 +131,14 @@ class Backend(BaseTaskBackend):
             for signal in signals_named("task_enqueued"):
                 signal.send(type(self), task_result=result)
 
-        def submit() -> None:
-            # An eager test broker must not send `task_started` before `task_enqueued`.
-            with eager.running_afterwards():
-                self.client.submit_spec(spec)
-                announce()
-
         if not self.configured.of(task, "enqueue_on_commit"):
-            submit()
+            submit_now(Submit(self.client, spec, announce))
         elif self.configured.databases:  # the option `outbox` is set
             self._check_size(len(spec.payload), _OUTBOX_CONNECT_THRESHOLD)
             self._add_to_outbox(spec, announce)
         else:
             self._check_size(len(spec.payload), _CONNECT_THRESHOLD)
-            after_commit(submit)
+            submit_after_commit(Submit(self.client, spec, announce))
         return result
 
     def _add_to_outbox(self, spec: TaskSpec, announce: Callable[[], None]) -> None:

@@ -1,25 +1,63 @@
 """Coordinates tasks with Django's database transactions.
 
-The backend uses `after_commit` to submit a task only when all open transactions have committed. The
-worker uses `open_blocks` and `roll_back_to` to clean up transactions that a task left open.
+The backend uses `submit_after_commit` to submit a task only when all open transactions have
+committed. Consecutive submits of a commit are sent together, before its next other callback.
+
+The worker uses `open_blocks` and `roll_back_to` to clean up transactions that a task left open.
 """
 
 import functools
 from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
-from taskq.errors import RequestRefused, Unavailable
+from taskq.contrib.django.submits import Submit, is_refusal, submit_all
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-# The refusals of the commit whose callbacks are running, or None outside `_run_commit_hooks`.
-_refusals: ContextVar[list[RequestRefused] | None] = ContextVar("taskq_refusals", default=None)
+# The attribute that is true for the `on_commit` callback of a submit.
+_IS_SUBMIT = "taskq_is_submit"
+
+
+@dataclass
+class _Commit:
+    """The state of a commit whose callbacks are running."""
+
+    unsent: list[Submit] = field(default_factory=list)
+    refusals: list[Exception] = field(default_factory=list)
+
+
+# It is None outside `_run_commit_hooks`.
+_commit: ContextVar[_Commit | None] = ContextVar("taskq_commit", default=None)
+
+
+def submit_now(submit: Submit) -> None:
+    """Submits and announces a task. Raises the errors of both."""
+    submit_all([submit], on_refusal=_raise)
+
+
+def _raise(error: Exception) -> None:
+    raise error
+
+
+def submit_after_commit(submit: Submit) -> None:
+    """Submits and announces a task at the time when `after_commit` would call an action."""
+
+    def join_batch() -> None:
+        commit = _commit.get()
+        if commit is None:  # A test simulates the commit.
+            submit_now(submit)
+        else:
+            commit.unsent.append(submit)
+
+    if not _register(join_batch, is_submit=True):
+        submit_now(submit)
 
 
 def after_commit(action: Callable[[], None]) -> None:
@@ -35,6 +73,12 @@ def after_commit(action: Callable[[], None]) -> None:
     commits. `captureOnCommitCallbacks` simulates a commit, but in only one database. In a test,
     that single commit is therefore enough to call `action`.
     """
+    if not _register(action, is_submit=False):
+        action()
+
+
+def _register(action: Callable[[], None], *, is_submit: bool) -> bool:
+    """Arranges the call that `after_commit` describes. Returns False if no transaction is open."""
     # The `on_commit` callback of each connection that has not committed yet.
     waiting: dict[BaseDatabaseWrapper, Callable[[], None]] = {}
 
@@ -49,13 +93,14 @@ def after_commit(action: Callable[[], None]) -> None:
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block:
             waiting[connection] = functools.partial(committed, connection)
+            setattr(waiting[connection], _IS_SUBMIT, is_submit)
     if not waiting:
-        action()
-        return
+        return False
     # An eager `DjangoBroker` may call a callback at once, so `waiting` must be complete by now.
     for connection, callback in list(waiting.items()):
         connection.run_and_clear_commit_hooks = functools.partial(_run_commit_hooks, connection)
         connection.on_commit(callback)
+    return True
 
 
 def _call_postponing_refusal(action: Callable[[], None]) -> None:
@@ -65,31 +110,55 @@ def _call_postponing_refusal(action: Callable[[], None]) -> None:
     """
     try:
         action()
-    except RequestRefused as error:
-        refusals = _refusals.get()
-        if refusals is None or isinstance(error, Unavailable):
+    except Exception as error:
+        commit = _commit.get()
+        if commit is None or not is_refusal(error):
             raise
-        refusals.append(error)
+        commit.refusals.append(error)
+
+
+def _send_unsent() -> None:
+    """Sends the submits that the current commit has collected so far."""
+    commit = _commit.get()
+    if commit is not None:
+        submits = commit.unsent
+        commit.unsent = []
+        submit_all(submits, commit.refusals.append)
+
+
+def _with_sending(hooks: list[Any]) -> list[Any]:
+    """Adds `_send_unsent` to Django's list of callbacks, wherever a batch may end."""
+    sending: Any = (set(), _send_unsent, False)  # (savepoints, callback, whether it is robust)
+    extended = []
+    for hook in hooks:
+        _, callback, _ = hook
+        if getattr(callback, _IS_SUBMIT, False) is not True:
+            extended.append(sending)
+        extended.append(hook)
+    return [*extended, sending]
 
 
 def _run_commit_hooks(connection: BaseDatabaseWrapper) -> None:
     """Runs a connection's `on_commit` callbacks, and then raises the first refusal, if any."""
-    refusals: list[RequestRefused] = []
-    token = _refusals.set(refusals)
+    if connection.run_on_commit:
+        connection.run_on_commit = _with_sending(connection.run_on_commit)
+    commit = _Commit()
+    refusals = commit.refusals
+    token = _commit.set(commit)
     try:
         type(connection).run_and_clear_commit_hooks(connection)
     except BaseException as error:
         _note_refusals(error, refusals)
         raise
     finally:
-        _refusals.reset(token)
+        _commit.reset(token)
     if refusals:
         first, *others = refusals
         _note_refusals(first, others)
         raise first
 
 
-def _note_refusals(error: BaseException, refusals: list[RequestRefused]) -> None:
+def _note_refusals(error: BaseException, refusals: list[Exception]) -> None:
     for text, count in Counter(map(str, refusals)).items():
         error.add_note(f"{count} more of this commit's tasks could not be submitted: {text}")
 

@@ -1,6 +1,7 @@
 """A project's tests, with `DjangoBroker` and `periodic`. `manage.py test in_tests` runs them."""
 
 import base64
+import json
 import os
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -263,3 +264,77 @@ class Commits(TransactionTestCase):
         with pytest.raises(KeyError) as raised:
             self.enqueue_too_many(then=partial(transaction.on_commit, {}.popitem))
         assert raised.value.__notes__[0].startswith("2 more")
+
+    def stored_texts(self):
+        """Returns the arguments of the waiting tasks, in the order of their queue."""
+        worker = self.cluster.worker()
+        claimed = []
+        while claims := worker.claim(["default"], max_tasks=10):
+            claimed += claims
+        return [json.loads(claim.payload)["args"][0] for claim in claimed]
+
+    def on_enqueued(self, receive):
+        def receiver(task_result, **_):
+            receive(task_result.args[0])
+
+        signals.task_enqueued.connect(receiver, weak=False)
+        self.addCleanup(signals.task_enqueued.disconnect, receiver)
+
+    def test_consecutive_tasks_are_stored_in_order_before_the_first_signal(self):
+        texts = [str(number) for number in range(50)]
+        seen = []
+        self.on_enqueued(lambda text: seen.append((text, self.cluster.count().count)))
+        with transaction.atomic():
+            for text in texts:
+                note.enqueue(text)
+        assert seen == [(text, 50) for text in texts]
+        assert self.stored_texts() == texts
+
+    def test_another_callback_runs_between_the_tasks_around_it(self):
+        events = []
+        self.on_enqueued(events.append)
+        with transaction.atomic():
+            note.enqueue("a")
+            note.enqueue("b")
+            transaction.on_commit(lambda: events.append(self.cluster.count().count))
+            transaction.on_commit(lambda: events.append(note.enqueue("c").enqueued_at is not None))
+            note.enqueue("d")
+        assert events == ["a", "b", 2, "c", True, "d"]
+
+    def test_a_failing_callback_skips_only_the_later_tasks(self):
+        with pytest.raises(KeyError), transaction.atomic():  # noqa: PT012
+            note.enqueue("a")
+            note.enqueue("b")
+            transaction.on_commit({}.popitem)
+            note.enqueue("skipped")
+        assert self.stored_texts() == ["a", "b"]
+
+    def test_only_stored_tasks_are_announced(self):
+        announced = []
+        self.on_enqueued(announced.append)
+        with pytest.raises(taskq.QueueFull):
+            self.enqueue_too_many(then=partial(note.enqueue, "kept"))
+        assert announced == ["", "kept"]
+
+    def test_a_failing_receiver_does_not_silence_the_other_tasks_of_its_batch(self):
+        announced = []
+        self.on_enqueued(lambda text: announced.append(text) or int(text))
+        with pytest.raises(ValueError, match="first"), transaction.atomic():  # noqa: PT012
+            note.enqueue("first")
+            note.enqueue("2")
+        assert announced == ["first", "2"]
+
+    def test_an_outage_raises_its_own_error_and_announces_nothing(self):
+        announced = []
+        self.on_enqueued(announced.append)
+        with pytest.raises(taskq.ConnectionFailed), transaction.atomic():  # noqa: PT012
+            note.enqueue("a")
+            note.enqueue("b")
+            transaction.on_commit(partial(announced.append, "skipped"), robust=True)
+            self.cluster.close()
+        assert announced == []
+
+    def test_the_pipeline_of_the_program_reports_the_refusals(self):
+        with pytest.raises(taskq.PipelineFailed) as raised, self.cluster.pipeline():
+            self.enqueue_too_many(then=partial(note.enqueue, "kept"))
+        assert [failure.position for failure in raised.value.failures] == [1, 2]
