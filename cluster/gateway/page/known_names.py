@@ -1,5 +1,7 @@
 """Lists the task names and lanes that the cluster knows, so that a dialog can point out a typo."""
 
+from typing import Any
+
 from cluster.gateway.page.asking import JOINED_COUNT, Asker, Params
 from cluster.gateway.page.functions import queues_by_name
 from taskq.limits import LIST_LIMIT_MAX
@@ -12,25 +14,22 @@ async def known_names(asker: Asker, _params: Params) -> dict[str, object]:
 
     `complete` is false if the cluster may know more.
     """
-    names = set(await queues_by_name(asker, None))
-    lanes = set()
-    name_query = ListTaskNames(limit=LIST_LIMIT_MAX)
-    lane_query = ListLanes(limit=LIST_LIMIT_MAX)
-    for _ in range(JOINED_COUNT):
-        name_page = await asker.ask(name_query)
-        names.update(view.name for view in name_page.names)
-        if name_page.after is None:
-            break
-        name_query = name_query._replace(after=name_page.after)
-    for _ in range(JOINED_COUNT):
-        lane_page = await asker.ask(lane_query)
-        lanes.update(view.lane for view in lane_page.lanes)
-        if lane_page.after is None:
-            break
-        lane_query = lane_query._replace(after=lane_page.after)
-    has_all_names = name_page.after is None and not (name_page.unlisted or name_page.counting)
+    name_pages = await _first_pages(asker, ListTaskNames(limit=LIST_LIMIT_MAX))
+    lane_pages = await _first_pages(asker, ListLanes(limit=LIST_LIMIT_MAX))
+    names = {view.name for page in name_pages for view in page.names}
+    names.update(await queues_by_name(asker, None))
+    lanes = {view.lane for page in lane_pages for view in page.lanes}
+    last_page = name_pages[-1]
+    has_all_names = last_page.after is None and not (last_page.unlisted or last_page.counting)
     return {
         "names": sorted(filter(None, names)),
         "lanes": sorted(filter(None, lanes)),
-        "complete": has_all_names and lane_page.after is None,
+        "complete": has_all_names and lane_pages[-1].after is None,
     }
+
+
+async def _first_pages(asker: Asker, query: Any) -> list[Any]:
+    pages = [await asker.ask(query)]
+    while pages[-1].after is not None and len(pages) < JOINED_COUNT:
+        pages.append(await asker.ask(query._replace(after=pages[-1].after)))
+    return pages

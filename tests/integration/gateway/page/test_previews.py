@@ -1,14 +1,19 @@
 """A preview of an action says what the action then does, with the real state machine in memory."""
 
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 import taskq
+from cluster.gateway.page import previews
+from taskq.errors import ErrorCode
 from taskq.messages.actions import ActOnTasks, Intent, PreviewActions
 from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys
 from taskq.testing import Broker
+from tests.integration.gateway.page.test_workflow_views import asking
 from tests.integration.workflows.shop import Shop
+from tests.unit.gateway.page.rig import asker_of, view
 
 
 @pytest.fixture
@@ -178,3 +183,21 @@ def test_a_fatal_grandchild_names_the_outermost_dead_workflow(shop):
 def test_an_unknown_action_is_refused(shop):
     with pytest.raises(taskq.RequestRefused, match="action"):
         preview_of(shop, Intent(bytes(16), "retry"))
+
+
+def test_a_cluster_without_previews_refuses_nothing_in_advance(shop):
+    task_id = str(undone_order(shop).id)
+
+    async def ask_older_cluster(client):
+        async def send(command):
+            if isinstance(command, PreviewActions):
+                raise taskq.RequestRefused(ErrorCode.UNKNOWN_MESSAGE.value, "it needs level 7")
+            return await client.send(command)
+
+        older = SimpleNamespace(send=send)
+        summary = await previews.preview(asker_of(older), {"ids": task_id, "action": "redrive"})
+        return summary, await view(older, "task", id=task_id)
+
+    summary, task_view = asking(shop, ask_older_cluster)
+    assert summary == {"is_known": False}
+    assert task_view["refused"] == {"actions": {}, "redrives": []}

@@ -8,7 +8,15 @@ from taskq import commands
 from taskq.errors import STOPPING, ErrorCode, as_exception, refuse
 from taskq.limits import GATEWAY_WORKER_MARK
 from taskq.machine.machine import QUESTIONS
-from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks, ListTaskNames, StopWorker
+from taskq.messages.actions import (
+    ACT_COUNT_MAX,
+    ActOnTasks,
+    Intent,
+    ListTaskNames,
+    PreviewActions,
+    ReportShutdownTimeout,
+    StopWorker,
+)
 from taskq.messages.mailbox import ReadAnswer
 from taskq.messages.needed import FindNeededTask
 from taskq.messages.schedules import ReviewWorker
@@ -139,6 +147,27 @@ def test_a_stop_outlasts_a_change_of_leader_and_a_silence():
     node.group.replica("n3").commit([(commands.Advance(), None, None)])
     assert node.ask(root, commands.ListWorkers()).workers == []
     assert node.ask(root, commands.Heartbeat(WORKER, [])).stop
+
+
+def test_a_shutdown_timeout_outlasts_a_silence():
+    node = Behind(access())
+    root = node.peer("root")
+    node.ask(root, commands.RegisterWorker(WORKER, heartbeat_interval_ms=100))
+    node.ask(root, ReportShutdownTimeout(WORKER, 300_000))
+    node.group.elect("n3")
+    node.group.loop.advance(1)
+    node.group.replica("n3").commit([(commands.Advance(), None, None)])
+    assert node.ask(root, commands.ListWorkers()).workers == []
+    node.ask(root, commands.Heartbeat(WORKER, []))
+    (worker,) = node.ask(root, commands.ListWorkers()).workers
+    assert worker.shutdown_timeout_ms == 300_000
+
+
+def test_a_limited_key_previews_only_tasks_of_its_queues(node):
+    task_ids = fill(node, 1, "mail.a") + fill(node, 1, "sms", 500)
+    query = PreviewActions([Intent(task, "cancel") for task in task_ids])
+    previews = node.ask(node.peer("mail"), query).previews
+    assert [preview.reason for preview in previews] == ["", "not_found"]
 
 
 def test_a_limited_key_stops_only_its_own_workers(node):
