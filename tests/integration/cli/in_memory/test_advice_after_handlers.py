@@ -7,8 +7,11 @@ from contextlib import nullcontext
 import pytest
 
 import taskq as library
+from cluster.gateway.page.actions import ACTIONS
 from tests.integration.cli.in_memory.test_stops import advice_in_web_ui, one_line
+from tests.integration.gateway.page.test_workflow_views import asking
 from tests.integration.workflows.scene import Scene, go
+from tests.unit.gateway.page.rig import asker_of
 
 BOTH_KINDS = pytest.mark.parametrize("is_async", [False, True], ids=["plain", "async"])
 
@@ -131,6 +134,30 @@ def test_advice_from_before_a_cancellation_is_refused(scene, taskq, selection, s
     assert result.exit_code == 1
     assert "needs a plain redrive" in one_line(result.stderr)
     assert scene.run() == "DEAD: lock unlock"
+
+
+def redrive_in_web_ui(scene, step):
+    now_ms = int(scene.broker.now.timestamp() * 1000) + 1
+    params = {"task_id": str(scene.handle.id), "step": step, "as_of": now_ms, "key": "click"}
+    return asking(scene, lambda client: ACTIONS["redrive_from"](asker_of(client), params))
+
+
+def test_the_web_ui_refuses_advice_from_before_a_cancellation(scene):
+    kill_locked_order(scene)
+    scene.redrive()
+    scene.handle.cancel()
+
+    with pytest.raises(library.RequestRefused, match="needs a plain redrive"):
+        redrive_in_web_ui(scene, "unlock")
+    assert scene.run() == "DEAD: lock unlock"
+
+
+def test_the_web_ui_learns_that_a_redrive_from_the_start_withdraws_the_cancellation(scene):
+    kill_locked_order(scene)
+    scene.handle.cancel()
+
+    assert redrive_in_web_ui(scene, "")["withdrew_cancel"]
+    assert scene.run() == "COMPLETED: lock unlock lock pack charge unlock"
 
 
 def test_a_redrive_from_the_start_says_that_it_withdraws_the_cancellation(scene, taskq):

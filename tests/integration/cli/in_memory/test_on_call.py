@@ -294,6 +294,26 @@ def test_python_reports_progress_in_the_callers_thread(client: Client) -> None:
         client.actions.delete(queue="q", tags="a")
 
 
+def test_a_redrive_in_python_has_an_answer_for_each_id_in_order(client: Client) -> None:
+    dead = kill(client)
+    displaced = kill(client, unique="account")
+    holder = client.submit("deadly", unique="account")
+    cancelled = client.submit("q", keep_args=True)
+    cancelled.cancel()
+    unknown_ids = [uuid.uuid4() for _ in range(ACT_COUNT_MAX)]
+
+    *unknown, done, held, ready, ended = client.redrive(
+        [*unknown_ids, dead, displaced, holder.id, cancelled.id]
+    )
+
+    assert [type(error) for error in unknown] == [library.NotFound] * ACT_COUNT_MAX
+    assert done is None
+    assert held.code == "ALREADY_EXISTS"
+    assert ready.code == "WRONG_STATE"
+    assert ended.code == "WRONG_STATE"
+    assert cancelled.status().state.name == "CANCELLED"
+
+
 def test_asyncio(broker: Broker, client: Client) -> None:
     submit_many(client)
 
