@@ -7,6 +7,7 @@
 import { navigate, taskUrl } from "./address.js";
 import { fetchScanPage, OutcomeUnknown, sendAction } from "./ask.js";
 import { own } from "./dom.js";
+import { MessageCounts } from "./message_counts.js";
 import { button } from "./pieces.js";
 import { Preview } from "./preview.js";
 import { formatExamined } from "./scan.js";
@@ -192,6 +193,7 @@ class FilterAction {
   #countedAt = 0; // the cluster's time at the first page of the count
   #matchCount = 0;
   #examinedCount = 0;
+  #messages = new MessageCounts();
   #outcome = null;
 
   constructor(page, action, filter, states, isPurge) {
@@ -216,7 +218,8 @@ class FilterAction {
     const filters = this.#matchedParts().map(({ state }) => ({ ...this.filter, state }));
     await preview.examineFilters(filters, this.#matchCount, controls);
     if (preview.skipsAll) return questionWithoutTasks(preview, this.#countedAt);
-    return { text: this.#questionText(preview), notes: preview.notes() };
+    const notes = [...this.#messages.notes(), ...preview.notes()];
+    return { text: this.#questionText(preview), notes };
   }
 
   // Acts on the counted tasks, and returns the message. After an error, it continues where it was.
@@ -249,6 +252,7 @@ class FilterAction {
       part.count += response.count;
       this.#matchCount += response.count;
       this.#examinedCount += response.seen;
+      this.#messages.add(response.messages);
       cursor = response.after;
       const total = response.total && examinedBefore + response.total;
       const examined = formatExamined(this.#examinedCount, total);
