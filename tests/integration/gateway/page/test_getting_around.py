@@ -14,7 +14,7 @@ from tests.integration.gateway.page.test_actions import Office
 from tests.integration.gateway.rest_node import rest_node
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser
+    from playwright.sync_api import Browser, Route
 
 pytestmark = pytest.mark.slow
 
@@ -97,6 +97,20 @@ def test_the_focus_moves_to_the_next_row_when_an_action_removes_its_own(
         page.locator("dialog button:enabled", has_text="Retry").press("Enter")
         page.get_by_role("heading", name="Matching tasks 2").wait_for()
         assert page.locator(":focus").get_attribute("aria-label") == "Retry: c"
+
+
+def test_the_focus_returns_to_the_confirmation_after_a_failure(
+    browser: Browser, office: Office
+) -> None:
+    with looking(browser, f"{office.url}#/queues/orders") as page:
+        requests: list[Route] = []
+        page.route("**/page/act/*", lambda route: requests.append(route))  # noqa: PLW0108
+        page.get_by_role("button", name="Pause orders").press("Enter")
+        with page.expect_request("**/page/act/*"):
+            page.get_by_role("dialog").get_by_role("button", name="Pause").press("Enter")
+        page.locator("dialog :focus").wait_for(state="detached")
+        requests[0].fulfill(status=400, json={"detail": "refused"})
+        page.locator("dialog button:focus", has_text="Pause").wait_for()
 
 
 @pytest.mark.parametrize(("number", "name"), [(4711, "shop.charge"), (4712, "shop.report")])

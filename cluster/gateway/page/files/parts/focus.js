@@ -8,6 +8,8 @@ const CONTROLS = "a[href], button, input, select, textarea, summary, [tabindex='
 // The control that last had the keyboard's focus outside a dialog, and each of its ancestors with
 // the index of the control in it. It is null after the user has clicked.
 let lastFocus = null;
+// The control that last had the focus in a dialog. A running action disables it for a while.
+let lastDialogControl = null;
 
 // Calls `redraw`, and afterwards gives the focus back if it was lost.
 export function keepingFocus(redraw) {
@@ -18,13 +20,19 @@ export function keepingFocus(redraw) {
   if (focused?.isConnected && focused !== document.activeElement) {
     focused.focus({ preventScroll: true });
   }
-  if (document.activeElement !== document.body || document.querySelector("dialog[open]")) return;
-  const successor = document.querySelector("[autofocus]") ?? findSuccessor();
+  if (document.activeElement !== document.body) return;
+  const successor = document.querySelector("dialog[open]")
+    ? lastDialogControl
+    : (document.querySelector("[autofocus]") ?? findSuccessor());
   successor?.focus({ preventScroll: true });
 }
 
 function remember(control) {
-  if (!control?.matches(":focus-visible") || control.closest("dialog")) return;
+  if (control?.closest("dialog")) {
+    lastDialogControl = control;
+    return;
+  }
+  if (!control?.matches(":focus-visible")) return;
   const ancestors = [];
   for (let parent = control.parentElement; parent; parent = parent.parentElement) {
     ancestors.push({ parent, index: controlsIn(parent).indexOf(control) });
@@ -54,4 +62,5 @@ function isUsable(control) {
 
 addEventListener("pointerdown", () => {
   lastFocus = null;
+  lastDialogControl = null;
 });
