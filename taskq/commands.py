@@ -457,8 +457,8 @@ class ExplainQueues(NamedTuple):
 class ListUnknownTasks(NamedTuple):
     """Counts the tasks that wait because the workers that claimed them do not know them.
 
-    Such tasks are in the state `scheduled`. The query examines the 1,000 delayed tasks that are
-    due first.
+    The query examines the 1,000 tasks that were returned last, and the 1,000 delayed tasks that are
+    due first. It leaves out those whose function a worker of a later deploy provides.
     """
 
     stale: Stale = False

@@ -410,7 +410,7 @@ class Explained(NamedTuple):
     wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
 
 
-# The maximum number of delayed tasks that `ListUnknownTasks` examines.
+# The maximum number of returned tasks, and of delayed tasks, that `ListUnknownTasks` examines.
 UNKNOWN_SEEN_MAX = 1_000
 
 
@@ -420,6 +420,12 @@ class UnknownName(NamedTuple):
     queue: QueueName
     name: TaskName
     tasks: Annotated[Count, "how many such tasks were found"]
+    due: Annotated[Count, "how many of them are not scheduled, but ready or just claimed"] = 0
+    stopped: Annotated[
+        bytes | None,
+        Maybe(Id()),
+        "if they are workflows whose steps do not fit the workers' code, the id of one",
+    ] = None
 
 
 class UnknownTasks(NamedTuple):
@@ -509,6 +515,10 @@ class FailurePage(NamedTuple):
     seen: Annotated[Count, "number of tasks examined for this page"]
 
 
+# The maximum number of messages in `QueueView.refusals`.
+REFUSALS_SHOWN = 5
+
+
 class QueueView(NamedTuple):
     """A queue, its settings and its counts of waiting and running tasks."""
 
@@ -531,6 +541,11 @@ class QueueView(NamedTuple):
         Maybe(Duration(0, U63)),
         "how long its oldest ready task has been ready; 0: it has none; nil: unknown",
     ] = None
+    refusals: Annotated[
+        list[str],
+        ListOf(Text(ERROR_SIZE_MAX), REFUSALS_SHOWN),
+        "why submits of all or some tasks are refused for lack of room; empty: they are not",
+    ] = []
 
 
 class QueuePage(NamedTuple):

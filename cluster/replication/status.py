@@ -341,7 +341,9 @@ def _peer_view(
             condition, description = _replication_status(progress)
     elif report is not None:
         applied = report.applied
-        lag = max(replica.commit_index - report.applied, 0)
+        # The last report of a member that is gone says nothing about what it lacks now.
+        if role != MemberRole.UNREACHABLE:
+            lag = max(replica.commit_index - report.applied, 0)
     build = links.notes.builds.get(node_id)
     return MemberView(
         node_id=node_id,

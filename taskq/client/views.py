@@ -151,6 +151,7 @@ class QueueStatus:
     - `max_waiting`, `lane_max_waiting`: the caps on waiting tasks. 0 means no cap.
     - `oldest_ready`: for how many seconds the oldest ready task has been ready. It is 0 if no task
       is ready.
+    - `refusals`: why submits of all or some tasks are refused now for lack of room.
     """
 
     name: str
@@ -168,6 +169,7 @@ class QueueStatus:
     max_waiting: int = 0
     lane_max_waiting: int = 0
     oldest_ready: float | None = field(default=None, compare=False)
+    refusals: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def ready(self) -> int:
@@ -280,7 +282,7 @@ def task_details(details: TaskDetails) -> TaskStatus:
 
 def queue_status(view: QueueView) -> QueueStatus:
     """Converts the protocol's record of a queue to a `QueueStatus`."""
-    return QueueStatus(**converted(view, PYTHON))
+    return QueueStatus(**converted(view, PYTHON) | {"refusals": tuple(view.refusals)})
 
 
 def worker_status(view: WorkerView) -> WorkerStatus:

@@ -42,10 +42,11 @@ from taskq.machine.live.worker import (
 )
 from taskq.machine.reads import queries
 from taskq.machine.reads.activity import Activity, activity_of, oldest_ready_ms
-from taskq.machine.reads.causes import explain_queues, explain_tasks, list_unknown_tasks
+from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
 from taskq.machine.reads.search.walk import count_tasks, search_tasks
 from taskq.machine.reads.task_names import list_task_names
+from taskq.machine.reads.unknown import list_unknown_tasks
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.view import View

@@ -116,6 +116,7 @@ class TaskRow(NamedTuple):
     payload: Annotated[MaybeData, "start of the payload; nil: not requested, hidden, or not kept"]
     payload_hidden: Annotated[Flag, "true: it has the header `taskq-hide-args`"]
     suspended: Suspended = False
+    stopped: Annotated[Flag, "true: taskq has stopped this workflow; its status says why"] = False
 
 
 class SearchPage(NamedTuple):

@@ -9,7 +9,7 @@ from taskq.cli.completion import queue_names
 from taskq.cli.queues.queues import queue_rows
 from taskq.cli.terminal.output import note, print_json, show, state_text
 from taskq.cli.terminal.quantity import count_text, counted, size_text
-from taskq.cli.workers.workers import busiest_first, worker_rows
+from taskq.cli.workers.workers import HIDDEN_WORKERS_NOTE, busiest_first, worker_rows
 from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
 from taskq.client.features.search import TaskNameStatus
@@ -115,6 +115,8 @@ def stats_command(client: Client, as_json: bool) -> None:
         parts.append(queue_rows("Queues", queues))
     if workers:
         parts.append(worker_rows(workers))
+    if is_restricted:
+        parts.append(HIDDEN_WORKERS_NOTE)
     show(*parts)
 
 
@@ -126,7 +128,7 @@ def names_command(client: Client, queue: str | None, as_json: bool) -> None:
 
     The state columns show current counts. `runs` counts the attempts that have ended since the name
     first appeared, and `failed` counts the failed attempts. The times cover only completed runs.
-    The median and p95 are estimates.
+    The median and p95 are within a quarter, or are shown as a range.
     """
     report = client.task_names(queue=queue)
     if as_json:
@@ -150,10 +152,14 @@ def names_command(client: Client, queue: str | None, as_json: bool) -> None:
         )
 
 
+def _range_text(limits: tuple[float, float] | None) -> str:
+    """Returns a text such as "1s to 2.5s", or one duration if both limits are the same."""
+    return " to ".join(map(duration_text, dict.fromkeys(limits or ())))
+
+
 def _name_row(stats: TaskNameStatus) -> list[str]:
     counts = (stats.scheduled, stats.ready, stats.leased, stats.retrying, stats.dead)
     runs = (stats.completed_runs + stats.failed_runs, stats.failed_runs)
-    times = [
-        "" if secs is None else duration_text(secs) for secs in (stats.p50, stats.p95, stats.max)
-    ]
+    longest = "" if stats.max is None else duration_text(stats.max)
+    times = (_range_text(stats.p50_range), _range_text(stats.p95_range), longest)
     return [stats.name or "(no name)", *map(count_text, (*counts, *runs)), *times]

@@ -12,11 +12,13 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
 from taskq.client.views import WorkerStatus
+from taskq.commands import Ping
 from taskq.text.duration import duration_text
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+HIDDEN_WORKERS_NOTE = "The workers of keys with another pattern of queues are hidden."
 _LOAD_COLUMNS = ("CPU", "memory", "seen", "registered")
 # The maximum number of names in an abbreviated list.
 _NAMES_SHOWN = 3
@@ -36,9 +38,12 @@ def list_workers(client: Client, as_json: bool) -> None:
     workers = busiest_first(client.workers())
     if as_json:
         print_json({"workers": workers})
-    elif workers:
+        return
+    if workers:
         show(worker_rows(workers))
-    else:
+    if client.call(Ping()).queues not in ("", "*"):
+        note(HIDDEN_WORKERS_NOTE)
+    elif not workers:
         note("No workers. `taskq worker MODULE:FUNCTION --queue NAME` starts one.")
 
 

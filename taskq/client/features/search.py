@@ -16,10 +16,11 @@ from taskq.client.core import PAGE_COUNT, Core, next_page
 from taskq.client.display.notation import PYTHON, converted
 from taskq.client.submitting.terms import as_label, as_text
 from taskq.client.views import arguments_of, state_filter, status_of
-from taskq.limits import KIB
+from taskq.limits import DURATION_BUCKETS_MS, KIB
 from taskq.messages.actions import ListTaskNames, TaskNameView
 from taskq.messages.search import WAIT_PATTERN, CountPage, CountTasks, SearchPage, SearchTasks
 from taskq.primitives.exact import exact
+from taskq.primitives.percentiles import Histogram
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
 
@@ -196,6 +197,7 @@ async def search(
         for row in page.tasks:
             values = converted(row, PYTHON)
             values["tags"] = tuple(row.tags)
+            del values["stopped"]  # A `FoundTask` has only the fields that a `TaskStatus` has too.
             yield FoundTask(**values)
         if page.after is None:
             return
@@ -232,6 +234,8 @@ class TaskNameStatus:
     - `completed_runs`, `failed_runs`: how many runs have ended that way since the date `since`.
     - `mean`, `max`: the duration of completed runs, in seconds.
     - `p50`, `p95`, `p99`: estimated percentiles of that duration.
+    - `p50_range`, `p95_range`: the lowest and the highest value that these percentiles can have. If
+      a percentile is known within a quarter, both are the same estimate.
 
     The durations are None if no run has completed.
     """
@@ -253,6 +257,8 @@ class TaskNameStatus:
     p95: float | None
     p99: float | None
     max: float | None
+    p50_range: tuple[float, float] | None = None
+    p95_range: tuple[float, float] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,8 +300,12 @@ async def task_names(
 
 
 def _status(view: TaskNameView) -> TaskNameStatus:
-    times = {}
+    times: dict[str, Any] = {}
     for name in ("mean", "p50", "p95", "p99", "max"):
         milliseconds = getattr(view, f"{name}_ms")
         times[name] = milliseconds / 1000 if view.completed_runs else None
+    histogram = Histogram(DURATION_BUCKETS_MS, view.durations, view.mean_ms, view.max_ms)
+    for percent in (50, 95):
+        least, most = histogram.range(percent)
+        times[f"p{percent}_range"] = (least / 1000, most / 1000) if view.completed_runs else None
     return status_of(TaskNameStatus, view, since=datetime_of(view.since_wall_ms), **times)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from taskq.errors import Refusal
 from taskq.limits import MIB
-from taskq.machine.catalogue.lookup import find_function, hides_arguments
+from taskq.machine.catalogue.lookup import find_function, hides_arguments, providers_of
 from taskq.machine.catalogue.memory import COUNTS, DEFINITION, FAMILY, Catalogue, charge, full_name
 from taskq.machine.catalogue.publishing import delete_function, not_found, publish_functions
 from taskq.machine.catalogue.timeouts import raise_timeout
@@ -106,4 +106,5 @@ CATALOGUE = Feature(
     tally=_CatalogueTally,
     redrive=raise_timeout,
     hides=hides_arguments,
+    providers=providers_of,
 )

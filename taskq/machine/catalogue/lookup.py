@@ -7,6 +7,7 @@ one of its workers claims tasks from it.
 Only the leader knows of all claims, so only queries may use this module.
 """
 
+from collections.abc import Iterator
 from functools import cache, partial
 from typing import Final
 
@@ -47,17 +48,28 @@ def hides_arguments(state: State, task: Task) -> bool:
     return function is not None and _HIDING_OPTION in function.definition
 
 
+def providers_of(state: State, function: tuple[str, str]) -> set[bytes]:
+    """Returns the workers of the current releases that have a function for a queue and a name."""
+    queue, name = function
+    homes = state.memory(Catalogue).queues_with(name)
+    chosen = [queue] if queue in homes else list(homes)
+    return {worker for _, program in _owners(state, name, chosen) for worker in program.workers}
+
+
 def _homes_of_serving_apps(state: State, queue: str, name: str, homes: list[str]) -> list[str]:
+    return [home for home, program in _owners(state, name, homes) if _serves(state, program, queue)]
+
+
+def _owners(state: State, name: str, homes: list[str]) -> Iterator[tuple[str, Program]]:
+    """Yields each home with each program that has published the function there."""
     if len(homes) > HOME_COUNT_MAX:
-        return []
+        return
     programs = cache(partial(programs_of, state))
-    return [
-        home
-        for home in homes
-        for holder in state.memory(Catalogue).fields(HOLDERS, full_name(home, name))
-        for program in programs(holder)
-        if full_name(home, name) in program.owners and _serves(state, program, queue)
-    ]
+    for home in homes:
+        for holder in state.memory(Catalogue).fields(HOLDERS, full_name(home, name)):
+            for program in programs(holder):
+                if full_name(home, name) in program.owners:
+                    yield home, program
 
 
 def _serves(state: State, program: Program, queue: str) -> bool:

@@ -18,6 +18,7 @@ from taskq.machine.live.feature import Asked, Feature, FlowHooks, OutputHooks, S
 from taskq.machine.live.large_tasks import LargeTasks
 from taskq.machine.live.names import TaskNames
 from taskq.machine.live.queue import Queues
+from taskq.machine.live.returned import ReturnedTasks
 from taskq.machine.live.usage import Usage
 from taskq.machine.live.wait_index import WaitIndex
 from taskq.machine.live.worker import Workers
@@ -99,6 +100,7 @@ class State:
         "queues",
         "readied",
         "removed_ended_wall",
+        "returned",
         "sequence",
         "settings",
         "spare_work",
@@ -166,6 +168,7 @@ class State:
         # The latest end time of any task that was removed since the state was loaded.
         # It is not replicated, so command handlers must never depend on it.
         self.removed_ended_wall = 0
+        self.returned = ReturnedTasks()
 
         # The features that plug into the core.
         self._memories: dict[object, Any] = {

@@ -15,18 +15,15 @@ what the client's API key may see.
 """
 
 from bisect import bisect_left
-from collections import Counter
 from functools import cached_property
-from itertools import islice, takewhile
 
-from taskq.commands import ExplainQueues, ExplainTasks, ListUnknownTasks
-from taskq.limits import UNKNOWN_DELAY_MS_MAX
+from taskq.commands import ExplainQueues, ExplainTasks
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
+from taskq.machine.reads.unknown import supersession_check
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
-from taskq.machine.records.view import pairs_of
 from taskq.machine.store.task import (
     BY_WALL,
     CANCEL_STORED,
@@ -39,7 +36,7 @@ from taskq.machine.store.task import (
     SUSPENDED,
     Task,
 )
-from taskq.results import UNKNOWN_SEEN_MAX, Cause, Explained, UnknownName, UnknownTasks, WaitCode
+from taskq.results import Cause, Explained, WaitCode
 from taskq.text.error_text import summary
 
 # To report how many tasks are ahead of a task, a query must count them. It counts at most this many
@@ -78,27 +75,6 @@ def explain_queues(
         else:
             causes.append(NOTHING)
     return Explained(causes, state.wall)
-
-
-def list_unknown_tasks(
-    state: State, _command: ListUnknownTasks, scope: KeyScope | None = None
-) -> UnknownTasks:
-    """Counts the tasks that workers have returned as unknown, by queue and name."""
-    context = _QueryContext(state, scope)
-    # Workers delay such a task only briefly, so the tasks that are due later need not be read.
-    beyond = keys.DUE_ELAPSED + keys.u64(state.elapsed + UNKNOWN_DELAY_MS_MAX + 1)
-    first = keys.DUE_ELAPSED + keys.u64(state.indices[keys.DUE_ELAPSED].low)
-    delayed = islice(pairs_of(state.view, keys.DUE_ELAPSED, first, _SCAN_COUNT), UNKNOWN_SEEN_MAX)
-    due_soon = [task_id for _, task_id in takewhile(lambda pair: pair[0] < beyond, delayed)]
-    counts: Counter[tuple[str, str]] = Counter()
-    for task_id in due_soon:
-        task = state.tasks.load(task_id)
-        if task is None or not task.unknown_releases or not covers(scope, task.queue):
-            continue
-        if _of_state(context, task).code == WaitCode.UNKNOWN_NAME:
-            counts[task.queue, task.name] += 1
-    names = [UnknownName(queue, name, count) for (queue, name), count in sorted(counts.items())]
-    return UnknownTasks(names, complete=len(due_soon) < UNKNOWN_SEEN_MAX)
 
 
 def causes_of(
@@ -145,7 +121,9 @@ class _QueryContext:
         delayed = state.view.scan(keys.DUE_ELAPSED, first, DELAYED_SEEN_MAX)
         # In reverse order, so that the earliest task of each queue ends up in the result.
         tasks = (state.tasks.load(task_id) for _, task_id in reversed(delayed))
-        causes = (_of_task(self, task) for task in tasks if task and task.unknown_releases)
+        is_superseded = supersession_check(state)
+        returned = (task for task in tasks if task and task.unknown_releases)
+        causes = (_of_task(self, task) for task in returned if not is_superseded(task, task.worker))
         return {cause.queue: cause for cause in causes if cause.code == WaitCode.UNKNOWN_NAME}
 
     def count_ahead(self, tasks: list[Task], count_max: int) -> None:

@@ -38,6 +38,7 @@ from taskq.machine.live.state import State
 from taskq.machine.reads.activity import oldest_ready_ms
 from taskq.machine.reads.causes import causes_of, due_wall_ms
 from taskq.machine.reads.hiding import is_hidden, is_plan_with_named_parts
+from taskq.machine.reads.refusals import Refusals
 from taskq.machine.records import keys
 from taskq.machine.records.due import SPARED
 from taskq.machine.records.id_records import ID_SIZE
@@ -478,13 +479,15 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
     after = "" if command.after is None else command.after.decode("utf-8", "replace")
     # Take one extra name to detect a further page.
     names = list(islice(covered_names(state.queues.names(), after, scope), command.limit + 1))
+    refusals = Refusals(state)
     views = []
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
         counts = *queue.counts, queue.suspended, queue.max_waiting, queue.lane_max_waiting
         view = QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts)
-        views.append(view._replace(oldest_ready_ms=oldest_ready_ms(state, queue, state.wall)))
+        behind_ms = oldest_ready_ms(state, queue, state.wall)
+        views.append(view._replace(oldest_ready_ms=behind_ms, refusals=refusals.of(queue)))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)
 

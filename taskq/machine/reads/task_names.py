@@ -16,6 +16,7 @@ from taskq.machine.live.names import NO_QUEUE, Row
 from taskq.machine.live.scope import KeyScope, asked_queue
 from taskq.machine.live.state import State
 from taskq.messages.actions import ListTaskNames, TaskNamePage, TaskNameView
+from taskq.primitives.percentiles import Histogram
 from taskq.results import TaskState
 from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
@@ -70,16 +71,18 @@ def view_of(name: str, rows: Sequence[Row]) -> TaskNameView:
     durations = _column_sums([row.durations for row in rows])
     count = sum(durations)
     max_ms = max(row.max_ms for row in rows)
+    mean_ms = sum(row.sum_ms for row in rows) // max(count, 1)
+    histogram = Histogram(DURATION_BUCKETS_MS, durations, mean_ms, max_ms)
     return TaskNameView(
         name=name,
         **{state.name.lower(): states[state] for state in TaskState},
         since_wall_ms=min(row.since_wall for row in rows),
         completed_runs=count,
         failed_runs=sum(row.failed for row in rows),
-        mean_ms=sum(row.sum_ms for row in rows) // max(count, 1),
-        p50_ms=_percentile_ms(durations, 50, max_ms),
-        p95_ms=_percentile_ms(durations, 95, max_ms),
-        p99_ms=_percentile_ms(durations, 99, max_ms),
+        mean_ms=mean_ms,
+        p50_ms=histogram.estimate(50),
+        p95_ms=histogram.estimate(95),
+        p99_ms=histogram.estimate(99),
         max_ms=max_ms,
         durations=durations,
     )
@@ -87,20 +90,3 @@ def view_of(name: str, rows: Sequence[Row]) -> TaskNameView:
 
 def _column_sums(table: list[list[int]]) -> list[int]:
     return [sum(column) for column in zip(*table, strict=True)]
-
-
-def _percentile_ms(durations: list[int], percent: int, max_ms: int) -> int:
-    """Estimates a percentile from a histogram, by interpolating linearly within its bucket.
-
-    `max_ms` is the duration of the longest run, and caps the estimate.
-    """
-    # The percentile is the duration of the `rank`-th fastest run. Adding 99 rounds the rank up.
-    rank = (sum(durations) * percent + 99) // 100
-    low = 0
-    for count, high in zip(durations, (*DURATION_BUCKETS_MS, max_ms), strict=True):
-        if count and rank <= count:
-            bucket_width = min(high, max_ms) - low
-            return low + bucket_width * rank // count
-        rank -= count  # the rank among the runs of the remaining buckets
-        low = high
-    return 0

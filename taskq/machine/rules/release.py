@@ -98,6 +98,7 @@ def _wait_again(state: State, task: Task, delay_ms: int) -> None:
 def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
     """Releases a task whose name the worker does not know, and saves the task."""
     task.unknown_releases += 1
+    state.returned.add(task)
     if task.unknown_releases < UNKNOWN_RELEASES_MAX or task.cancel_requested:
         release_run(state, task, lease, _unknown_delay_ms(task, delay_ms))
         return

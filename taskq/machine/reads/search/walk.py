@@ -29,6 +29,7 @@ from taskq.machine.reads.queries import (
 )
 from taskq.machine.reads.search.plan import Plan
 from taskq.machine.reads.search.text import Needle
+from taskq.machine.reads.unknown import is_stopped
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import position_of, submitted_at
 from taskq.machine.store.task import ENDED_STATES, RETRYING, SUSPENDED, Task
@@ -158,6 +159,7 @@ def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRo
         payload,
         is_withheld or is_hidden(state, task),
         bool(task.steps & SUSPENDED),
+        task.steps > 0 and is_stopped(state, task),
     )
 
 
