@@ -6,6 +6,7 @@
 - `views.py` builds the data of each view, which the browser polls every two seconds. The two
   largest views are in `task.py` and `failures.py`.
 - `survey.py` builds the cluster summary that is shown above every view.
+- `stopped.py` finds stopped workflows, and `deliveries.py` tells webhooks from the user's tasks.
 - `search.py` searches for tasks, and counts them.
 - `actions.py` lists the actions that a user can confirm, and carries out those on tasks. The others
   are in `sending.py` and `controls.py`, and what they share is in `acting.py`.

@@ -96,9 +96,15 @@ class Asker:
         history: History = await self._cache.take(cache_key, lambda: self.ask(command), PAST_SECS)
         return history
 
-    async def cached(self, name: Hashable, compute: Callable[[], Awaitable[Any]]) -> Any:
-        """Returns the result of the expensive `compute`, cached under `name` for `COSTLY_SECS`."""
-        return await self._cache.take((self.caller.key, name, self.stale), compute, COSTLY_SECS)
+    async def cached(
+        self, name: Hashable, compute: Callable[[], Awaitable[Any]], version: Hashable = None
+    ) -> Any:
+        """Returns the result of the expensive `compute`, cached under `name` for `COSTLY_SECS`.
+
+        `version` is a cheap sign of changes, such as a count. Another version gets a new result.
+        """
+        cache_key = self.caller.key, name, self.stale
+        return await self._cache.take(cache_key, compute, COSTLY_SECS, version)
 
     async def ask(self, command: Any) -> Any:
         """Returns the reply to a query, from this node's local state if no leader answers.
@@ -140,10 +146,11 @@ class Asker:
 class _Cached:
     """An entry of the `AnswerCache`."""
 
-    __slots__ = ("age_secs", "until", "value")
+    __slots__ = ("age_secs", "until", "value", "version")
 
-    def __init__(self, value: asyncio.Future[Any], age_secs: float) -> None:
+    def __init__(self, value: asyncio.Future[Any], age_secs: float, version: Hashable) -> None:
         self.value = value
+        self.version = version
         self.age_secs = age_secs  # the minimum time for which the finished value is cached
         self.until = float("inf")  # the time of expiry, which is set when the value is finished
 
@@ -155,21 +162,25 @@ class AnswerCache:
         self._answers: dict[Hashable, _Cached] = {}
 
     async def take(
-        self, name: Hashable, compute: Callable[[], Awaitable[Any]], age_secs: float = AGE_SECS
+        self,
+        name: Hashable,
+        compute: Callable[[], Awaitable[Any]],
+        age_secs: float = AGE_SECS,
+        version: Hashable = None,
     ) -> Any:
         """Returns the result that is cached under `name`, or calls `compute` to produce it.
 
         Concurrent callers share one computation. The result is cached for `age_secs`, or longer if
-        it was slow to compute. Errors are not cached.
+        it was slow to compute, but only for the same `version`. Errors are not cached.
         """
         loop = asyncio.get_running_loop()
         answer = self._answers.get(name)
-        if answer is None or answer.until < loop.time():
+        if answer is None or answer.until < loop.time() or answer.version != version:
             self._answers.pop(name, None)
             while len(self._answers) >= CACHED_COUNT_MAX:
                 oldest_name = next(iter(self._answers))
                 del self._answers[oldest_name]
-            answer = _Cached(asyncio.ensure_future(compute()), age_secs)
+            answer = _Cached(asyncio.ensure_future(compute()), age_secs, version)
             self._answers[name] = answer
             answer.value.add_done_callback(partial(self._on_computed, name, answer, loop.time()))
         # Cancelling this caller must not cancel the computation, which others may be awaiting.

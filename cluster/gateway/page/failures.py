@@ -14,6 +14,7 @@ from cluster.gateway.page.asking import (
     queue_of,
 )
 from cluster.gateway.page.rows import error_fields, wall_ms_of
+from cluster.gateway.page.stopped import stopped_workflows
 from cluster.gateway.page.survey import Survey
 from taskq.client.views import Failure, added_up
 from taskq.commands import ListFailures, ListTasks
@@ -50,21 +51,25 @@ async def failures(asker: Asker, survey: Survey, params: Params) -> dict[str, ob
     failing.sort(key=lambda view: (-view.dead - view.retrying, view.name))
     rows = [{"name": view.name, "dead": view.dead, "retrying": view.retrying} for view in failing]
     return {
-        "failures": await failure_groups(asker, queue, SEEN_MAX, GROUP_COUNT),
+        "failures": await failure_groups(asker, survey, queue, SEEN_MAX, GROUP_COUNT),
         "queues": rows[:PAGE_COUNT],
         "queue_count": len(rows),
+        "stopped": await stopped_workflows(asker, survey, queue),
+        "refusals": survey.refusals(queue),
     }
 
 
 async def failure_groups(
-    asker: Asker, queue: str | None, seen_max: int, shown_count: int
+    asker: Asker, survey: Survey, queue: str | None, seen_max: int, shown_count: int
 ) -> dict[str, object]:
     """Groups about `seen_max` failed tasks, and returns the first `shown_count` groups.
 
     Active groups come before inactive groups. Within each, the largest groups come first.
     """
     compute = partial(_grouped, asker, queue, seen_max)
-    groups, complete = await asker.cached(("failures", queue, seen_max), compute)
+    groups, complete = await asker.cached(
+        ("failures", queue, seen_max), compute, survey.failed_counts
+    )
     latest = max((wall_ms_of(group.last_at) for group in groups), default=0)
     # Move the inactive groups to the end. The sort is stable, so it keeps the order by size.
     ordered = sorted(groups, key=lambda group: wall_ms_of(group.last_at) < latest - RECENT_MS)

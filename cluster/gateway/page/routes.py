@@ -108,7 +108,12 @@ class _PageHandlers:
             if asker.stale:
                 # The leader is probably changing, so the cached results may be outdated.
                 self._cache.forget()
-            head = {**summary.head(), "login": self._auth_enabled, "files": self._files.version}
+            head = {
+                **summary.head(),
+                "stale": asker.stale,
+                "login": self._auth_enabled,
+                "files": self._files.version,
+            }
             return json.dumps({"head": head, **data}, ensure_ascii=False).encode()
 
         content = await self._cache.take((caller.key, name, *sorted(params.items())), build)

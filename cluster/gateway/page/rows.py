@@ -14,7 +14,7 @@ from taskq.text.waiting_text import waiting_text, waiting_words
 
 LINE_LENGTH_MAX = 500
 _FIELDS = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
-_SEARCH_FIELDS = (*_FIELDS, "tags", "due", "cancel_requested", "suspended")
+_SEARCH_FIELDS = (*_FIELDS, "tags", "due", "cancel_requested", "suspended", "stopped")
 # A status sentence may quote text that users wrote, such as an error. These two marks enclose each
 # such text. `files/parts/dom.js` isolates it, so that right-to-left characters cannot reorder the
 # rest of the sentence. The marks are Unicode noncharacters, and are never displayed.

@@ -38,7 +38,7 @@ from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.messages.terms import RULES
 from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode
-from taskq.text.error_text import without_task_failed
+from taskq.text.error_text import raised_type, without_task_failed
 from taskq.text.step_text import failed_step
 from taskq.text.wait_notes import awaited_signals
 from taskq.typed.codec import bare
@@ -79,6 +79,8 @@ PART_COUNT = 4
 OPEN_COUNT = 5
 # The attempt number under which `_log` collects the lines of attempts that are not listed.
 _OTHER_ATTEMPTS = 0
+# The errors of a run that was stopped from outside. Their traceback is where the run had got to.
+_STOP_ERRORS = ("RunStopped", "SoftTimeout")
 # The options whose values the browser formats as durations.
 _DURATION_TERMS = [
     OPTION_OF_TERM[term] for term, rule in RULES.items() if isinstance(rule.kind, Duration)
@@ -153,7 +155,8 @@ def attempt(run: Attempt) -> dict[str, object]:
     error = run.error
     if len(error) > ERROR_LENGTH_MAX:
         error = "..." + error[-ERROR_LENGTH_MAX:]
-    return converted(run, PAGE) | {"error": error}
+    was_stopped = raised_type(run.error) in _STOP_ERRORS
+    return converted(run, PAGE) | {"error": error, "was_stopped": was_stopped}
 
 
 def _result_text(result: bytes | None, size_max: int) -> str | None:

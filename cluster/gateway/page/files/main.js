@@ -13,11 +13,11 @@ import { currentAddress, navigate, viewUrl } from "./parts/address.js";
 import { fetchView } from "./parts/ask.js";
 import { openDialog } from "./parts/dialog.js";
 import { h, own, patch, plainText } from "./parts/dom.js";
+import { ageMark, ageNotice, isCurrent, isCutOff, LastSeen } from "./parts/freshness.js";
 import { extendCurves, headline, queuesNeedingAttention } from "./parts/headline.js";
 import { endLogin, loginForm, refusalMessage } from "./parts/login.js";
 import { button, emptyNote } from "./parts/pieces.js";
 import { changePlace } from "./parts/place.js";
-import { formatDuration } from "./parts/words.js";
 import { clusterView } from "./views/cluster.js";
 import { failuresView } from "./views/failures.js";
 import { limitsView } from "./views/limits.js";
@@ -36,6 +36,8 @@ const POLL_MS = 2_000;
 const HIDDEN_TAB_POLL_MS = 30_000;
 // The shortest pause between two polls, however long the first one took.
 const POLL_PAUSE_MIN_MS = POLL_MS / 4;
+// How often the page checks the age of its data.
+const AGE_CHECK_MS = 1_000;
 // How long a message about a successful action is shown.
 const MESSAGE_MS = 10_000;
 // The hash of the UI's files, which is the name of the folder that they are served from.
@@ -84,8 +86,11 @@ const page = {
   data: null, // the view's data from the last poll
   local: null, // the view's own state
   curves: emptyCurves(), // figures that were recorded while the page was open
-  pollError: null,
+  refusal: null, // the error with which the node has refused the view, as for an unknown task
+  pollError: null, // why the last poll has failed
   polledAt: 0, // when the last poll succeeded
+  dataAt: 0, // when `data` arrived
+  isRecalled: false, // whether `data` and `local` are from an earlier visit of the view
   message: null, // the result of the last action: {text, level, details}
   login: null, // a message like `message`, while the login form is shown
   isRestricted,
@@ -94,6 +99,7 @@ const page = {
   draw,
 };
 const root = document.getElementById("app");
+const lastSeen = new LastSeen();
 let pollTimer = 0;
 // Identifies the latest poll. The responses to earlier polls are ignored.
 let latestPollNumber = 0;
@@ -130,14 +136,34 @@ function route() {
 // Closes the current view, and opens the view that the address selects.
 function openView() {
   currentView().close?.(page);
+  lastSeen.remember(viewKey(), page);
   const { viewName, query } = route();
   page.viewName = viewName;
   page.query = query;
   page.data = null;
-  page.pollError = null;
+  page.refusal = null;
+  page.isRecalled = false;
   page.local = currentView().open?.();
+  if (isCutOff(page)) recallData();
   draw();
   pollNow();
+}
+
+function viewKey() {
+  return JSON.stringify([page.viewName, page.query]);
+}
+
+// Shows what this view had when the user last saw it, for want of current data.
+function recallData() {
+  const seen = lastSeen.recall(viewKey());
+  if (seen) Object.assign(page, seen, { isRecalled: true });
+}
+
+// Replaces the view's recalled state, whose searches and streams were stopped long ago.
+function reopenRecalledView() {
+  currentView().close?.(page);
+  page.local = currentView().open?.();
+  page.isRecalled = false;
 }
 
 function pollNow() {
@@ -152,16 +178,15 @@ async function poll() {
   const startedAt = performance.now();
   const view = currentView();
   try {
-    const request = view.source ? fetchView(view.source, {}) : fetchView(page.viewName, page.query);
-    const { head, ...data } = await request;
+    const response = await fetchData(view);
     if (pollNumber !== latestPollNumber) return;
-    storeResponse(head, data);
-    view.refresh?.(page);
+    storeResponse(response);
+    if (page.data) view.refresh?.(page);
   } catch (error) {
     if (pollNumber !== latestPollNumber) return;
     if (error.status === 401) showLogin(refusalMessage(page, error));
     else page.pollError = error;
-    if (error.status === 404) page.data = null;
+    if (!page.data && !page.refusal) recallData();
   }
   draw();
   if (page.login) return;
@@ -170,16 +195,32 @@ async function poll() {
   pollTimer = setTimeout(poll, Math.max(POLL_PAUSE_MIN_MS, intervalMs - elapsedMs));
 }
 
-function storeResponse(head, data) {
+// Fetches the data of a view. If the node refuses them, the cluster's summary is still refreshed.
+async function fetchData(view) {
+  try {
+    const request = view.source ? fetchView(view.source, {}) : fetchView(page.viewName, page.query);
+    const { head, ...data } = await request;
+    return { head, data, refusal: null };
+  } catch (error) {
+    if (![400, 403, 404].includes(error.status)) throw error;
+    const { head } = await fetchView("head", {});
+    return { head, data: null, refusal: error };
+  }
+}
+
+function storeResponse({ head, data, refusal }) {
   const hasNewLeader = page.head && head.leader && page.head.leader !== head.leader;
   const showsDetails = page.message?.details?.length > 0;
   if (hasNewLeader && !showsDetails) showMessage({ text: `${head.leader} is now the leader.` });
+  if (page.isRecalled) reopenRecalledView();
   extendCurves(page, head);
   page.head = head;
   page.data = data;
+  page.refusal = refusal;
   page.pollError = null;
   page.login = null;
   page.polledAt = Date.now();
+  page.dataAt = page.polledAt;
 }
 
 // Stops polling and asks for a key. It discards all data, because the next key must not see them.
@@ -192,7 +233,9 @@ function showLogin(message) {
   page.head = null;
   page.data = null;
   page.message = null;
+  page.pollError = null;
   page.curves = emptyCurves();
+  lastSeen.clear();
   page.local = currentView().open?.();
 }
 
@@ -238,7 +281,8 @@ function draw() {
     { key: "view" },
     titleBar(view, title),
     messageBox(),
-    pollErrorNotice(),
+    ageNotice(page),
+    refusalNotice(),
     versionNotice(),
     view.above?.(page),
     viewContent(view),
@@ -248,7 +292,7 @@ function draw() {
 
 function viewContent(view) {
   if (page.data) return view.draw(page);
-  return page.pollError ? null : emptyNote("Loading…");
+  return page.pollError || page.refusal ? null : emptyNote("Loading…");
 }
 
 function skipLink() {
@@ -268,6 +312,7 @@ function header() {
     "header",
     { key: "header" },
     h("b", {}, "taskq"),
+    ageMark(page),
     h("nav", { "aria-label": "Views" }, tabs),
     searchForm(),
     page.head?.login && button({ onclick: endSession }, "Log out"),
@@ -305,10 +350,12 @@ function submitSearch(event) {
 // own, so the headline takes its place.
 function titleBar(view, title) {
   const { head } = page;
-  const heading = title ?? (head ? headline(page) : "Loading…");
+  const heading = title ?? (head || page.pollError ? headline(page) : "Loading…");
+  // A node that knows a leader, but gets no answer from it, cannot judge the cluster's health.
+  const knowsHealth = head && (isCurrent(page) || (!isCutOff(page) && !head.leader));
   const status = head && [
-    title && [headline(page), queuesNeedingAttention(head), ". "],
-    head.cluster,
+    title && [headline(page), isCurrent(page) && queuesNeedingAttention(head), ". "],
+    knowsHealth && head.cluster,
     isRestricted() && ` Your key is restricted to the queues ${own(head.scope)}.`,
     head.role === "viewer" && " Your key can only view.",
   ];
@@ -317,7 +364,7 @@ function titleBar(view, title) {
     { key: "top", class: "top" },
     h("h1", { id: "title", tabindex: -1 }, heading),
     h("div", { key: page.viewName, class: "acts" }, view.actions?.(page)),
-    h("p", { class: head?.level === "good" ? "soft" : "warn" }, status),
+    h("p", { class: head?.level === "good" && knowsHealth ? "soft" : "warn" }, status),
   );
 }
 
@@ -334,15 +381,9 @@ function messageBox() {
   );
 }
 
-function pollErrorNotice() {
-  const error = page.pollError;
-  if (!error) return null;
-  const properties = { key: "trouble", class: "notice bad" };
-  const ageMs = Date.now() - page.polledAt;
-  const ageText = page.data ? ` The data shown is ${formatDuration(ageMs)} old.` : "";
-  if (error.status) return h("p", properties, h("span", { role: "alert" }, error.message), ageText);
-  const nodeName = page.head?.node ?? "This node";
-  return h("p", properties, `${nodeName} is not responding. Retrying.${ageText}`);
+function refusalNotice() {
+  const { refusal } = page;
+  return refusal && h("p", { key: "refusal", class: "notice bad", role: "alert" }, refusal.message);
 }
 
 function versionNotice() {
@@ -391,6 +432,12 @@ function onVisibilityChange() {
   if (!document.hidden && !page.login) pollNow();
 }
 
+// Keeps the age of old data counting, also while a request hangs.
+function drawAge() {
+  if (!document.hidden && !page.login && isCutOff(page)) draw();
+}
+
+setInterval(drawAge, AGE_CHECK_MS);
 addEventListener("hashchange", onAddressChange);
 addEventListener("keydown", onKeyDown);
 document.addEventListener("visibilitychange", onVisibilityChange);

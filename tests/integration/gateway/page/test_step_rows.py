@@ -8,7 +8,8 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
-from tests.integration.gateway.page.test_workflow_views import shown
+from tests.integration.gateway.page.test_workflow_views import asking, shown
+from tests.unit.gateway.page.rig import view
 
 PATIENT = taskq.step.options(max_retries=3, backoff=10)
 amount = taskq.Signal("amount", int)
@@ -105,7 +106,11 @@ def test_notes_of_deadlines_shields_handlers_and_patches_are_neither_drawn_nor_c
 
 
 def test_an_invalid_signal_is_one_row_and_no_step(shop):
-    handle = shop.app.workflow(name="order")(lambda: amount.wait()).submit()
+    @shop.app.workflow
+    def order():
+        amount.wait()
+
+    handle = order.submit()
     taskq.Signal("amount", str).send(handle, "five")
     workflow = shown(shop, handle)
     assert rows_of(workflow) == [("amount", "invalid", 0)]
@@ -133,3 +138,27 @@ def test_the_pieces_of_a_large_value_are_no_steps_but_similar_names_are(shop):
 
     names = [row["name"] for row in shown(shop, order.submit())["rows"]]
     assert names == ["model", "upload, part 1 20270110"]
+
+
+def test_a_workflow_that_waits_for_fitting_code_is_stopped_and_not_unknown(shop):
+    is_patched = True
+
+    @shop.app.workflow(name="order")
+    def order():
+        wraps = is_patched and taskq.patched("gift wrap")
+        taskq.step("wrap" if wraps else "pack", int)
+        amount.wait()
+
+    handle = order.submit()
+    shop.work()
+    is_patched = False
+    amount.send(handle, 5)
+    shop.work()
+    for _ in ("while it is delayed", "when it is ready again"):
+        overview = asking(shop, lambda client: view(client, "overview"))
+        assert overview["head"]["stopped"] == 1
+        assert overview["head"]["unknown"] == 0
+        assert [row["task"] for row in overview["stopped"]] == [str(handle.id)]
+        task_view = asking(shop, lambda client: view(client, "task", id=str(handle.id)))
+        assert "patch" in task_view["redrives"]["stop"]
+        shop.broker.advance(5)

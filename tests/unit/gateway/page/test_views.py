@@ -7,12 +7,15 @@ from uuid import uuid4
 import pytest
 
 from cluster.gateway.page import failures, views
+from cluster.gateway.page.deliveries import DELIVERY_NAME
 from cluster.gateway.page.rows import CLOSE, OPEN, why_text
 from cluster.gateway.page.survey import survey
 from taskq import AsyncClient
 from taskq.commands import ReportDeploy
-from taskq.limits import EXPLAIN_COUNT_MAX, FAILURE_SCAN_MAX
-from taskq.machine.reads import causes
+from taskq.limits import EXPLAIN_COUNT_MAX, FAILURE_SCAN_MAX, WEBHOOK_QUEUE
+from taskq.machine.live import returned
+from taskq.machine.reads import unknown
+from taskq.messages.catalogue import Function, PublishFunctions
 from taskq.results import Cause, MemberView, WaitCode
 from taskq.testing import Broker
 from tests.unit.gateway.page.rig import asker_of, fail, view
@@ -158,10 +161,11 @@ async def test_tasks_that_no_worker_knows_need_attention_even_in_a_busy_queue(
 async def test_the_count_of_unknown_tasks_says_if_it_is_a_lower_bound(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(causes, "UNKNOWN_SEEN_MAX", 2)
-    await return_as_unknown(client, "shop", ["gift"] * 3)
+    monkeypatch.setattr(unknown, "UNKNOWN_SEEN_MAX", 2)
+    monkeypatch.setattr(returned, "UNKNOWN_SEEN_MAX", 2)
+    await return_as_unknown(client, "shop", ["gift"] * 5)
     head = (await view(client, "head"))["head"]
-    assert head["unknown"] == 2
+    assert head["unknown"] == 4  # the two that were returned last, and the two that are due first
     assert not head["unknown_complete"]
 
 
@@ -178,3 +182,79 @@ async def test_a_failed_deploy_is_shown_until_its_worker_retires(client: AsyncCl
     replaced = await view(client, "workers")
     assert replaced["head"]["failed_deploys"] == 0
     assert replaced["workers"][0]["retired"]
+
+
+async def test_unknown_tasks_are_counted_while_delayed_ready_or_claimed_again() -> None:
+    with Broker() as broker:
+        async with broker.async_client() as client:
+
+            async def counts() -> tuple[int, int]:
+                (queue,) = (await view(client, "queues"))["queues"]
+                return queue["unknown"], queue["unknown_scheduled"]
+
+            await return_as_unknown(client, "shop", ["gift"] * 5)
+            assert await counts() == (5, 5)
+            broker.advance(31)
+            assert await counts() == (5, 0)
+            worker = client.worker()
+            first, _ = await worker.claim(["shop"], max_tasks=2)
+            assert await counts() == (5, 0)
+            await worker.complete(first)
+            assert await counts() == (4, 0)
+            broker.advance(10)  # The other claimed task is evidently running.
+            assert await counts() == (3, 0)
+
+
+async def test_one_slow_run_does_not_raise_the_median_of_a_name() -> None:
+    with Broker() as broker:
+        async with broker.async_client() as client:
+            worker = client.worker()
+            for secs in [1.05] * 19 + [8]:
+                await client.submit("shop", name="report")
+                (task,) = await worker.claim(["shop"])
+                broker.advance(secs)
+                await worker.complete(task)
+            (row,) = (await view(client, "names"))["names"]
+            (status,) = (await client.task_names()).names
+    assert row["p50_range"] == pytest.approx((1_050, 1_050), rel=0.05)
+    assert status.p50_range == pytest.approx((1.05, 1.05), rel=0.05)
+    assert status.p50 == pytest.approx(1.05, rel=0.05)
+
+
+async def test_webhook_deliveries_are_not_counted_as_tasks(client: AsyncClient) -> None:
+    await fail(client, 2, "ValueError", notify="https://shop.example.org/ended")
+    shown = await view(client, "names")
+    assert [row["name"] for row in shown["names"]] == ["send"]
+    assert shown["head"]["states"]["ready"] == 0
+    assert shown["head"]["totals"]["submitted"] == 2
+    (deliveries,) = (await view(client, "names", queue=WEBHOOK_QUEUE))["names"]
+    assert deliveries["name"] == DELIVERY_NAME
+    assert deliveries["ready"] == 2
+
+
+async def test_an_empty_queue_lacks_a_worker_only_if_it_has_published_functions(
+    client: AsyncClient,
+) -> None:
+    for name in ("shop", "unused"):
+        await client.create_queue(name)
+    await client.call(PublishFunctions("shop", bytes(32), [Function("shop", "sell")]))
+    await client.worker().claim(["mail"])
+    shown = await view(client, "queues")
+    assert shown["head"]["unserved"] == 1
+    assert shown["queues"][0]["why"] == "No worker serves it"
+
+    await client.worker().claim(["shop"])
+    assert (await view(client, "head"))["head"]["unserved"] == 0
+
+
+@pytest.mark.parametrize(
+    ("error_type", "was_stopped"), [("taskq.RunStopped", True), ("TimeoutError", False)]
+)
+async def test_only_a_run_that_was_stopped_has_a_stack_instead_of_a_traceback(
+    client: AsyncClient, error_type: str, was_stopped: bool
+) -> None:
+    line = f"{error_type}: the time limit of 2 s was exceeded"
+    frames = 'Traceback (most recent call last):\n  File "/srv/shop.py", line 7, in report'
+    (task,) = await fail(client, 1, f"{line}\n\n{frames}\n{line} (shop.py, line 7, in report)")
+    (attempt,) = (await view(client, "task", id=str(task.id)))["task"]["attempts"]
+    assert attempt["was_stopped"] is was_stopped

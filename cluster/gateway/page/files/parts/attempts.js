@@ -1,7 +1,7 @@
 // Draws the history of a task: its submission, its attempts with their logs, and how it ended.
 
 import { h, own } from "./dom.js";
-import { failureDetails, foldedText, note } from "./pieces.js";
+import { failureDetails, foldedText, note, preformatted } from "./pieces.js";
 import {
   barWidth,
   capitalize,
@@ -82,6 +82,7 @@ function attemptItem(task, attempt, now) {
   const hasTraceback = error.trim().includes("\n") || error.length > SHORT_ERROR_LENGTH;
   const log = task.log?.attempts[attempt.number];
   const isLatest = attempt === task.attempts.at(-1);
+  const isLastError = attempt === task.attempts.findLast((other) => other.error);
   return historyItem(
     attempt.number,
     timeOrNow(attempt.started, now),
@@ -89,10 +90,20 @@ function attemptItem(task, attempt, now) {
     `Attempt ${attempt.number} ${text} ${attempt.ended ? "after" : "for"} ${duration}`,
     error && h("small", { class: "bad clamp" }, own(attempt.line)),
     failureDetails(attempt.line_details),
-    hasTraceback && foldedText("error", "Traceback", error),
+    hasTraceback && (attempt.was_stopped ? stack(error, isLastError) : traceback(error)),
     workerLine(task, attempt),
     log && foldedLog(log, "Log", isLatest),
   );
+}
+
+function traceback(error) {
+  return foldedText("error", "Traceback", error);
+}
+
+// Draws where a run was when it was stopped. That is all that a user can learn about a hang.
+function stack(error, isOpen) {
+  const summary = h("summary", {}, "Stack where it was stopped");
+  return h("details", { key: "stack", open: isOpen }, summary, preformatted(error));
 }
 
 function workerLine(task, attempt) {

@@ -1,6 +1,8 @@
 // Summarizes the cluster in one sentence, and records its curves while the page is open.
 
 import { queueUrl, viewUrl } from "./address.js";
+import { DELIVERY_QUEUE } from "./deliveries.js";
+import { isCutOff } from "./freshness.js";
 import { link } from "./pieces.js";
 import {
   atLeast,
@@ -44,11 +46,18 @@ function addPoint(curve, time, value) {
 // Draws the sentence, such as "12 tasks/s, 3 dead, one queue needs attention".
 export function headline(page) {
   const { head } = page;
+  if (isCutOff(page)) return "The cluster's state is unknown";
   if (head.leader_unknown) return "Leader unknown: this node cannot reach a majority";
   if (!head.leader) return "No leader: tasks are waiting";
-  const problems = [...deployProblems(head), ...failureProblems(page), attentionText(head)].filter(
-    Boolean,
-  );
+  if (head.stale) return `The leader ${head.leader} does not answer`;
+  const problems = [
+    refusalProblem(head),
+    ...deployProblems(head),
+    workerProblem(page),
+    ...failureProblems(page),
+    ...deliveryProblems(head),
+    attentionText(head),
+  ].filter(Boolean);
   if (problems.length === 0) {
     problems.push(head.needs_complete ? "no problems" : "no problems in the slowest queues");
   }
@@ -93,13 +102,38 @@ function failureProblems(page) {
   });
 }
 
+function deliveryProblems({ deliveries }) {
+  const failedStates = ["dead", "retrying"].filter((state) => deliveries[state] > 0);
+  return failedStates.map((state) => {
+    const count = deliveries[state];
+    const url = viewUrl("tasks", { queue: DELIVERY_QUEUE, state });
+    return link(url, `${formatCount(count)} ${pluralize(count, "webhook")} ${state}`);
+  });
+}
+
+function refusalProblem({ refusing: count }) {
+  const text = `${countInWords(count, "queue")} ${pluralize(count, "refuses", "refuse")} submits`;
+  return count > 0 && link(viewUrl("queues"), text);
+}
+
+// Says that workers are missing, even if no task waits yet. A restricted key does not see them all.
+function workerProblem(page) {
+  const { workers, unserved: count } = page.head;
+  if (workers === 0 && !page.isRestricted()) return link(viewUrl("workers"), "no workers");
+  const text = `${countInWords(count, "queue")} ${pluralize(count, "has", "have")} no worker`;
+  return count > 0 && link(viewUrl("queues"), text);
+}
+
 // Returns the signs of a deploy that has gone wrong.
-function deployProblems({ failed_deploys: failedCount, unknown, unknown_complete: isComplete }) {
+function deployProblems(head) {
+  const { failed_deploys: failedCount, unknown, stopped, unknown_complete: isComplete } = head;
+  const stoppedText = `${atLeast(stopped, isComplete)} stopped ${pluralize(stopped, "workflow")}`;
   const failedText =
     failedCount > 1 ? `deploy failed on ${formatCount(failedCount)} machines` : "deploy failed";
   return [
     failedCount > 0 && link(viewUrl("workers"), failedText),
     unknown > 0 && `${atLeast(unknown, isComplete)}\u00a0unknown ${pluralize(unknown, "task")}`,
+    stopped > 0 && link(viewUrl("workflows"), stoppedText),
   ];
 }
 

@@ -3,7 +3,7 @@
 import { fetchScanPage } from "./ask.js";
 import { h } from "./dom.js";
 import { button, note, progressBar } from "./pieces.js";
-import { capitalize, countInWords, formatCount } from "./words.js";
+import { capitalize, countInWords, formatCount, timeElement } from "./words.js";
 
 // A search pauses when it has found this many tasks.
 const ROW_COUNT = 50;
@@ -95,6 +95,13 @@ export function formatExamined(examinedCount, estimatedTotal) {
   const outOf = estimatedTotal > examinedCount ? ` of about ${formatCount(estimatedTotal)}` : "";
   const isSingleTask = examinedCount === 1 && !outOf;
   return `${formatCount(examinedCount)}${outOf} ${isSingleTask ? "task" : "tasks"} examined`;
+}
+
+// Draws the time of a search whose rows are not refreshed, with the button that repeats it.
+export function scanTime(scan, now, onRefresh) {
+  if (!scan.startedAt) return null;
+  const time = h("span", {}, "As of ", timeElement(scan.startedAt, now));
+  return [time, button({ key: "refresh", onclick: onRefresh }, "Refresh")];
 }
 
 // Draws the progress of a search, with the button that stops or continues it.

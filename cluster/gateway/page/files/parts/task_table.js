@@ -2,8 +2,10 @@
 
 import { queueUrl, taskUrl, viewUrl } from "./address.js";
 import { rowButton } from "./bulk.js";
+import { DELIVERY_QUEUE, deliveryRemark } from "./deliveries.js";
 import { h, own } from "./dom.js";
 import { cell, failureDetails, note, table } from "./pieces.js";
+import { adviceLink } from "./problems.js";
 import {
   countOrDash,
   dash,
@@ -65,7 +67,7 @@ function taskRow(page, task, selectedIds, hasButtons) {
     ),
     cell("wide queue", h("a", { href: queueUrl(task.queue) }, shorten(task.queue, 30))),
     cell("num wide", countOrDash(task.attempt)),
-    cell("num wide", runTime(task, now) ?? dash()),
+    cell("num wide", runTime(task) ?? dash()),
     cell("num wide", timeElement(task.submitted, now)),
     hasButtons && cell("act", rowButton(page, task)),
   );
@@ -73,27 +75,29 @@ function taskRow(page, task, selectedIds, hasButtons) {
 
 // Draws the first cell of a row. On a narrow screen, its last line replaces the other columns.
 function taskSummary(task, now) {
-  const duration = runTime(task, now);
+  const duration = runTime(task);
   const times = joinPresent([formatAge(task.submitted, now), duration && `ran ${duration}`], " · ");
   const errorClass = ERROR_CLASSES[task.state] ?? "";
   return [
     h("a", { class: "name", href: taskUrl(task.id) }, shortTaskName(task)),
     tagList(task.tags),
+    task.queue === DELIVERY_QUEUE && deliveryRemark(),
     task.name && h("small", { class: "id" }, task.id),
     task.arguments && h("code", { class: "clamp" }, formatArguments(task.arguments)),
     task.arguments_hidden && h("small", {}, "Arguments are hidden"),
     task.why && h("small", { class: "clamp" }, task.why),
     task.error && h("small", { class: `clamp ${errorClass}` }, own(task.error)),
     failureDetails(task.error_details, "clamp"),
+    task.stopped && h("small", { class: "warn" }, "taskq has stopped it. ", adviceLink(task.id)),
     h("small", { class: "narrow" }, statePill(task), " ", shorten(task.queue, 30), ` · ${times}`),
   ];
 }
 
-// Formats how long the last run took, or has taken so far. Returns null if the task is waiting or
-// has never run.
-function runTime(task, now) {
+// Formats how long the last run took, or had taken when the row was read. Returns null if the task
+// is waiting or has never run.
+function runTime(task) {
   if (!task.started) return null;
-  if (task.state === "leased") return formatDuration(now - task.started);
+  if (task.state === "leased") return formatDuration(task.as_of - task.started);
   if (["completed", "dead"].includes(task.state)) return formatDuration(task.ended - task.started);
   return null;
 }

@@ -3,6 +3,7 @@
 
 import { taskUrl, viewUrl } from "../parts/address.js";
 import { ACTIONS, confirmForFilter } from "../parts/bulk.js";
+import { DELIVERY_NAME, deliveryRemark } from "../parts/deliveries.js";
 import { h, own } from "../parts/dom.js";
 import {
   button,
@@ -14,6 +15,7 @@ import {
   note,
   table,
 } from "../parts/pieces.js";
+import { refusalNotices, stoppedSection } from "../parts/problems.js";
 import {
   atLeast,
   countInWords,
@@ -45,7 +47,12 @@ function draw(page) {
     h("h2", {}, "By task and cause", queue && link(viewUrl("failures"), "All queues")),
     failureList(page, failures, failedTaskCount(counts), queue),
   );
-  return [groupsSection, hasQueues && queuesSection(page)];
+  return [
+    refusalNotices(page, page.data.refusals),
+    stoppedSection(page.data.stopped),
+    groupsSection,
+    hasQueues && queuesSection(page),
+  ];
 }
 
 export function failedTaskCount({ dead = 0, retrying = 0 } = {}) {
@@ -74,11 +81,8 @@ export function failureList(page, failures, failedCount, queue = null) {
 }
 
 function noGroupsText(failedCount, isComplete) {
-  if (!failedCount) return "No dead or retrying tasks.";
-  const advice = isComplete
-    ? "The groups follow within 10 seconds."
-    : "Choose a queue to see their causes.";
-  return `${formatCount(failedCount)} dead or retrying. ${advice}`;
+  if (!failedCount || isComplete) return "No dead or retrying tasks.";
+  return `${formatCount(failedCount)} dead or retrying. Choose a queue to see their causes.`;
 }
 
 function groupItem(page, group, isComplete, queue) {
@@ -119,6 +123,7 @@ function groupDescription(group, isComplete, now) {
     failureDetails(group.example_details),
     group.varied && h("small", {}, "The messages differ; this is the latest."),
     h("small", {}, shorten(group.name) || "no name", times),
+    group.name === DELIVERY_NAME && deliveryRemark(),
     origins.some(Boolean) && h("small", {}, joinPresent(origins, " · ")),
   );
 }

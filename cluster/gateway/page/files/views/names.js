@@ -13,6 +13,7 @@ import {
   numberedPager,
   table,
 } from "../parts/pieces.js";
+import { refusalNotices } from "../parts/problems.js";
 import {
   atLeast,
   countInWords,
@@ -43,7 +44,8 @@ const COLUMNS = [
 ];
 const RUNS_NOTE =
   "Runs are counted from when the name first appeared. " +
-  "Run times are of completed runs; the median and the 95th percentile are estimates.";
+  "Run times are of completed runs. The median and the 95th percentile are within a quarter, " +
+  "or are shown as a range.";
 
 export const namesView = {
   title: (page) => (page.query.queue ? `Task names in ${own(page.query.queue)}` : "Task names"),
@@ -52,12 +54,16 @@ export const namesView = {
 };
 
 function draw(page) {
+  return [refusalNotices(page, page.data.refusals), namesSection(page)];
+}
+
+function namesSection(page) {
   const { names, count, complete, unlisted, counting } = page.data;
   const hasAllNames = complete && !unlisted && !counting;
   const allQueuesLink = page.query.queue && link(changedUrl(page, { queue: "" }), "All queues");
   return h(
     "section",
-    {},
+    { key: "names" },
     h("h2", {}, "Names", h("span", {}, atLeast(count, hasAllNames)), allQueuesLink),
     names.length > 0 ? nameTable(page, names) : emptyNote(noNamesText(page, hasAllNames)),
     counting && note("Tasks from before the upgrade are still being counted."),
@@ -107,7 +113,7 @@ function nameRow(page, stats) {
     const text = atLeast(stats[state], !page.data.counting);
     return countLink(stats[state], { ...filter, state }, text);
   };
-  const runTime = (ms) => (stats.completed_runs ? formatDuration(ms) : dash());
+  const runTime = (range) => (stats.completed_runs ? formatRange(range) : dash());
   const countedSince = stats.since > 0 && `Since ${formatDate(stats.since)}`;
   return h(
     "tr",
@@ -130,10 +136,15 @@ function nameRow(page, stats) {
       countOrDash(stats.failed_runs),
       stats.failed_runs > 0 && h("small", {}, failureShare(stats)),
     ),
-    cell("num wide", runTime(stats.p50)),
-    cell("num wide", runTime(stats.p95)),
-    cell("num widest", runTime(stats.max)),
+    cell("num wide", runTime(stats.p50_range)),
+    cell("num wide", runTime(stats.p95_range)),
+    cell("num widest", runTime([stats.max])),
   );
+}
+
+// Formats the limits of a run time: "1 s to 2.5 s", or one duration if they are the same.
+function formatRange(limits) {
+  return [...new Set(limits.map(formatDuration))].join(" to ");
 }
 
 // Summarizes the columns that a narrow screen hides.
@@ -145,7 +156,7 @@ function narrowSummary(stats) {
     stats.scheduled > 0 && `${formatCount(stats.scheduled)} scheduled`,
     stats.retrying > 0 && `${formatCount(stats.retrying)} retrying`,
     failedCount > 0 && `${formatCount(failedCount)} of ${formatCount(runCount)} runs failed`,
-    completedCount > 0 && `median ${formatDuration(stats.p50)}`,
+    completedCount > 0 && `median ${formatRange(stats.p50_range)}`,
   ];
   return joinPresent(facts, " · ");
 }

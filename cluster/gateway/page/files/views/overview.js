@@ -3,6 +3,7 @@
 import { viewUrl } from "../parts/address.js";
 import { h } from "../parts/dom.js";
 import { emptyNote, link } from "../parts/pieces.js";
+import { refusalNotices, stoppedSection } from "../parts/problems.js";
 import { formatCount } from "../parts/words.js";
 import { memberList } from "./cluster.js";
 import { failedTaskCount, failureList } from "./failures.js";
@@ -26,7 +27,9 @@ function draw(page) {
   );
   return [
     unreplacedWorkers.map(failedDeployNotice),
+    refusalNotices(page, page.data.refusals),
     queuesSection(page, queues),
+    stoppedSection(page.data.stopped),
     failuresSection(page, failures),
     sidebar,
     historyPlots(page),
@@ -53,7 +56,7 @@ function queuesSection(page, queues) {
 
 function failuresSection(page, failures) {
   const failedCount = failedTaskCount(page.head.states);
-  const allFailuresLink = failedCount > 0 && link(viewUrl("failures"), "All failures");
+  const allFailuresLink = failures.groups.length > 0 && link(viewUrl("failures"), "All failures");
   return h(
     "section",
     { key: "failures", class: "w8" },

@@ -2,6 +2,7 @@
 
 import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
 import { confirmForFilter } from "../parts/bulk.js";
+import { DELIVERY_QUEUE } from "../parts/deliveries.js";
 import { h, own } from "../parts/dom.js";
 import {
   button,
@@ -13,6 +14,7 @@ import {
   link,
   table,
 } from "../parts/pieces.js";
+import { refusalNotices, stoppedSection } from "../parts/problems.js";
 import {
   countOrDash,
   dash,
@@ -28,9 +30,11 @@ import {
   scheduledCount,
   unknownTasksLink,
   unknownTasksText,
+  unknownTasksUrl,
 } from "./queues.js";
 
 const COLUMNS = [["Task"], ["Attempts", "num"], ["Submitted", "num"]];
+const DELIVERY_TEXT = "This queue is internal: each of its tasks delivers one webhook.";
 const PURGED_STATES = ["ready", "scheduled", "retrying"];
 
 export const queueView = {
@@ -45,8 +49,11 @@ function draw(page) {
   const { queue } = page.data;
   const { state = "ready" } = page.query;
   return [
+    queue.name === DELIVERY_QUEUE && h("p", { key: "internal", class: "soft" }, DELIVERY_TEXT),
+    refusalNotices(page, page.data.refusals),
     waitingNotice(queue),
-    queue.unknown > 0 && unknownTasksNotice(queue, state),
+    queue.unknown > 0 && unknownTasksNotice(queue),
+    stoppedSection(page.data.stopped),
     countsSection(page, queue),
     historyPlots(page),
     tasksSection(page, queue, state),
@@ -65,23 +72,23 @@ function confirmPurge(page, queueName) {
   confirmForFilter(page, "cancel", { queue: queueName }, options);
 }
 
-// Says why the queue's next task waits, or that the queue is paused.
+// Says why the queue's next task waits, or would have to.
 function waitingNotice(queue) {
   let text = "";
   if (queue.waiting > 0) text = queue.text.replace(/^It /, "Its next task ");
   else if (queue.paused) text = `Queue ${queue.name} is paused.`;
+  else if (queue.why) text = `${queue.why}.`;
   const level = queue.level === "good" ? "" : queue.level;
   return text && h("p", { key: "why", class: `notice ${level}` }, text);
 }
 
-function unknownTasksNotice(queue, shownState) {
+function unknownTasksNotice(queue) {
   return h(
     "p",
     { key: "unknown", class: "notice warn" },
     h("b", {}, `${unknownTasksText(queue)}.`),
     " Unless a deploy adds their code, such tasks end as dead after a few minutes. ",
-    shownState !== "scheduled" &&
-      link(queueUrl(queue.name, { state: "scheduled" }), "Show the tasks"),
+    link(unknownTasksUrl(queue), "Show the tasks"),
   );
 }
 
@@ -155,7 +162,7 @@ function stateTab(queue, state, isCurrent) {
     "a",
     { href: queueUrl(queue.name, { state }), "aria-current": isCurrent && "true" },
     STATE_LABELS[state],
-    state === "scheduled" && queue.unknown > 0 && " or unknown",
+    state === "scheduled" && queue.unknown_scheduled > 0 && " or unknown",
     count > 0 && ` ${formatCount(count)}`,
   );
 }

@@ -1,6 +1,7 @@
 // The view of all queues, and the parts of it that the overview and the view of one queue share.
 
 import { queueUrl, viewUrl } from "../parts/address.js";
+import { DELIVERY_QUEUE, deliveryRemark } from "../parts/deliveries.js";
 import { actionButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
 import {
@@ -129,7 +130,7 @@ function queueRow(page, queue) {
   return h(
     "tr",
     { key: queue.name },
-    queueHeader(queue, lag),
+    queueHeader(page, queue, lag),
     cell(`num wide ${lagClass}`, lag.age ?? dash(), lag.since && h("small", {}, lag.since)),
     cell("num", waitingCounts(page, queue), priorityCounts(queue)),
     cell(
@@ -148,12 +149,15 @@ function queueRow(page, queue) {
 }
 
 // Draws the first cell of a row: the queue's name and its problems.
-function queueHeader(queue, lag) {
+function queueHeader(page, queue, lag) {
   return h(
     "th",
     { scope: "row", class: queue.level },
     h("a", { href: queueUrl(queue.name) }, shorten(queue.name, 50)),
+    queue.name === DELIVERY_QUEUE && deliveryRemark(),
+    refusalLines(page, queue),
     queue.why && h("small", {}, queue.why),
+    queue.stopped > 0 && h("small", {}, countInDigits(queue.stopped, "stopped workflow")),
     queue.unknown > 0 && h("small", {}, unknownTasksText(queue)),
     lag.age &&
       h(
@@ -165,6 +169,12 @@ function queueHeader(queue, lag) {
     queue.retrying > 0 &&
       h("small", { class: "narrow warn" }, `${formatCount(queue.retrying)} retrying`),
   );
+}
+
+// Says that a queue refuses submits. The overview has the reasons in notices of their own.
+function refusalLines(page, { refusals }) {
+  if (page.viewName === "overview") return refusals.length > 0 && h("small", {}, "Refuses submits");
+  return refusals.map((text) => h("small", {}, `Submits are refused: ${own(text)}`));
 }
 
 // Draws the number of waiting tasks: those that are ready, and those that no worker knows.
@@ -231,14 +241,19 @@ export function unknownTasksText({ unknown_names: names, unknown_name_count: nam
 // Draws the number of a queue's tasks that no worker knows, as a link to them.
 export function unknownTasksLink(page, queue, suffix = "") {
   const text = atLeast(queue.unknown, page.head.unknown_complete) + suffix;
-  const filter = { queue: queue.name, state: "scheduled" };
-  return countLink(queue.unknown, filter, text, "count unknown");
+  return h("a", { class: "count unknown", href: unknownTasksUrl(queue) }, text);
+}
+
+// Returns the address of a queue's unknown tasks. They change their state, so it selects by name.
+export function unknownTasksUrl({ name: queue, unknown_names: names }) {
+  if (names.length > 1) return viewUrl("names", { queue });
+  return viewUrl("tasks", { queue, name: names[0], unnamed: names[0] ? null : "1" });
 }
 
 // Returns the number of scheduled tasks, without those that no worker knows. The cluster stores
 // these as scheduled too, but they are waiting for a worker.
 export function scheduledCount(queue) {
-  return Math.max(0, queue.scheduled - queue.unknown);
+  return Math.max(0, queue.scheduled - queue.unknown_scheduled);
 }
 
 // Draws the plots of the last hours. If the cluster is too young to have a history, the overview

@@ -4,7 +4,7 @@
 import { queueUrl, replaceAddress, taskUrl, viewUrl } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
 import { chipLink, emptyNote, link, note } from "../parts/pieces.js";
-import { Scan, scanStatus } from "../parts/scan.js";
+import { Scan, scanStatus, scanTime } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
 import { atLeast, capitalize, formatCount, shorten } from "../parts/words.js";
 
@@ -17,17 +17,24 @@ export const searchView = {
   open: () => ({ textSearch: null, wordSearch: null }),
   close: stopSearches,
   refresh,
-  changed(page) {
-    stopSearches(page);
-    page.local.textSearch = null;
-    page.local.wordSearch = null;
-  },
+  changed: discardSearches,
   draw,
 };
 
 function stopSearches({ local }) {
   local.textSearch?.stop();
   local.wordSearch?.stop();
+}
+
+function discardSearches(page) {
+  stopSearches(page);
+  page.local.textSearch = null;
+  page.local.wordSearch = null;
+}
+
+function searchAgain(page) {
+  discardSearches(page);
+  refresh(page);
 }
 
 // Goes to the task if the text is a whole id. Otherwise, starts to search arguments and errors.
@@ -74,7 +81,7 @@ function draw(page) {
 }
 
 // Draws the heading of some matches. With a `filter`, it links to the list of all of them.
-function matchesHeading(title, { tasks, complete }, filter) {
+function matchesHeading(title, { tasks, complete }, filter, time = null) {
   const hasTasks = tasks.length > 0;
   const hasList = filter && (hasTasks || !complete);
   return h(
@@ -82,7 +89,7 @@ function matchesHeading(title, { tasks, complete }, filter) {
     {},
     h("b", {}, title),
     hasTasks && h("span", {}, atLeast(tasks.length, complete)),
-    hasList && link(viewUrl("tasks", filter), "Open as a list"),
+    h("span", { class: "acts" }, hasList && link(viewUrl("tasks", filter), "Open as a list"), time),
   );
 }
 
@@ -146,11 +153,12 @@ function textSection(page, search) {
   const shownIds = new Set(shownTasks.map((task) => task.id));
   const tasks = search.tasks.filter((task) => !shownIds.has(task.id));
   const noun = shownTasks.length > 0 ? "other task" : "task";
+  const time = scanTime(search, page.head.now, () => searchAgain(page));
   const title = capitalize(`${noun}s with the text “${own(text)}”`);
   return h(
     "section",
     { key: `text ${text}` },
-    matchesHeading(title, { tasks, complete: search.isComplete }, { text }),
+    matchesHeading(title, { tasks, complete: search.isComplete }, { text }, time),
     scanStatus(search),
     tasks.length > 0 ? taskTable(page, tasks) : noTextMatchNote(search, noun, text),
   );

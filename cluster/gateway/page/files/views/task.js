@@ -3,6 +3,7 @@
 
 import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
 import { attemptBar, attemptList } from "../parts/attempts.js";
+import { DELIVERY_QUEUE } from "../parts/deliveries.js";
 import { h, own } from "../parts/dom.js";
 import { functionDefinition } from "../parts/functions.js";
 import { graphSection } from "../parts/graph.js";
@@ -28,6 +29,7 @@ import {
 
 // The colour of the summary in each state that has its own.
 const LEVELS_BY_STATE = { dead: "bad", retrying: "warn", completed: "good" };
+const DELIVERY_TEXT = "This task is internal: taskq has submitted it to deliver a webhook.";
 
 export const taskView = {
   tab: "tasks",
@@ -63,6 +65,7 @@ function draw(page) {
     task.cancel_note && !task.why && warning("spared", own(task.cancel_note)),
     task.unread_signals > 0 && unreadSignalsWarning(task.unread_signals),
     task.parent && parentLink(task),
+    task.queue === DELIVERY_QUEUE && h("p", { key: "internal", class: "soft" }, DELIVERY_TEXT),
     task.values?.length > 0 && valuesSection(task.values),
     outputSection(page, task),
     workflow ? workflowSections(page, task, workflow) : timelineSection(task, now),
@@ -95,7 +98,7 @@ function withoutStop(reason, stop) {
 }
 
 function explanation(task, stop) {
-  if (task.why) return task.why;
+  if (task.why) return stop ? "taskq has stopped this workflow." : task.why;
   const reason = task.reason && own(withoutStop(reasonAfterState(task), stop));
   if (reason) return task.state === "dead" ? h("b", {}, reason) : reason;
   if (task.state !== "completed") return null;

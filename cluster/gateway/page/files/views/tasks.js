@@ -6,6 +6,7 @@
 import { viewUrl } from "../parts/address.js";
 import { ACTIONS, applicableStates, confirmForFilter, confirmForTasks } from "../parts/bulk.js";
 import { h } from "../parts/dom.js";
+import { isCurrent } from "../parts/freshness.js";
 import { button, cursorPager, emptyNote } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { loadSuggestions, suggestionLinks } from "../parts/suggestions.js";
@@ -171,7 +172,7 @@ function countButton(counter) {
 // Says whether the list reloads by itself, with the button that holds or reloads it.
 function reloadControl(page) {
   const { local } = page;
-  const isLive = isCheapToReload(local) && !isHeld(local);
+  const isLive = isCheapToReload(local) && !isHeld(local) && isCurrent(page);
   const onclick = () => {
     local.isPaused = isLive;
     if (!isLive) reload(page);

@@ -30,6 +30,9 @@ const COLUMNS = [
 const RETIRED_NOTE =
   "Retired: a deploy replaces the worker. " +
   "It claims no more tasks, and exits when its running tasks have finished.";
+const HIDDEN_WORKERS_NOTE =
+  "The workers of other keys are hidden, unless those keys have the same pattern of queues. " +
+  "They may also serve your queues.";
 
 export const workersView = {
   title: () => "Workers",
@@ -39,17 +42,36 @@ export const workersView = {
 function draw(page) {
   const { workers, after: nextCursor } = page.data;
   const notices = workers.filter((worker) => worker.deploy_error).map(failedDeployNotice);
+  const emptyText = page.isRestricted() ? "Your key sees no workers." : "No workers are connected.";
   const section = h(
     "section",
     { key: "workers" },
     h("h2", {}, "Workers", h("span", {}, formatCount(page.head.workers))),
     workers.length > 0
       ? workerTable(page, workers)
-      : emptyPageNote(page, nextCursor, "No workers are connected."),
+      : emptyPageNote(page, nextCursor, emptyText),
+    page.isRestricted() && note(HIDDEN_WORKERS_NOTE),
     workers.some((worker) => worker.retired) && note(RETIRED_NOTE),
     cursorPager(page, nextCursor, (after) => viewUrl("workers", { after })),
   );
   return [notices, section];
+}
+
+// Returns the sentences about the work that nobody may do after a worker has stopped.
+function stopWarnings(page, worker) {
+  const { workers, after: nextCursor } = page.data;
+  const others = workers.filter((other) => other !== worker && !other.stopping && !other.retired);
+  const knowsOthers =
+    !(page.isRestricted() || page.query.after || nextCursor) &&
+    others.every(({ queues, queue_count: count }) => count > 0 && count === queues.length);
+  const served = new Set(others.flatMap(({ queues }) => queues));
+  const unserved = worker.queues.filter((name) => !served.has(name));
+  const sentences = [
+    worker.deploy_error &&
+      "A deploy has failed, so its replacement will probably not start. Fix the deploy first. ",
+    knowsOthers && unserved.length > 0 && `No other worker serves ${unserved.join(", ")}. `,
+  ];
+  return joinPresent(sentences, "");
 }
 
 // Draws the notice for a worker that a deploy could not replace.
@@ -169,7 +191,7 @@ function stopButton(page, worker) {
     action: "stop_worker",
     body: { worker_id: worker.id },
     subject: name,
-    question: { yes: "Stop", text: stopText(worker), danger: true },
+    question: { yes: "Stop", text: stopWarnings(page, worker) + stopText(worker), danger: true },
     success: `${name} is stopping.`,
   });
 }

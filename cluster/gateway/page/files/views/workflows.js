@@ -1,4 +1,4 @@
-// The view of suspended workflows, counted by what they wait for.
+// The view of stopped workflows, and of suspended ones counted by what they wait for.
 
 import { viewUrl } from "../parts/address.js";
 import { h } from "../parts/dom.js";
@@ -12,6 +12,7 @@ import {
   numberedPager,
   table,
 } from "../parts/pieces.js";
+import { stoppedSection } from "../parts/problems.js";
 import { capitalize, formatCount, formatWait, shorten } from "../parts/words.js";
 
 const COLUMNS = [["Waiting for"], ["Workflows", "num"]];
@@ -23,11 +24,15 @@ export const workflowsView = {
 };
 
 function draw(page) {
+  return [stoppedSection(page.data.stopped), suspendedSection(page)];
+}
+
+function suspendedSection(page) {
   const { waits } = page.data;
   const listLink = link(viewUrl("tasks", { state: "suspended" }), "Open as a list");
   return h(
     "section",
-    {},
+    { key: "suspended" },
     h(
       "h2",
       {},
