@@ -12,6 +12,7 @@ from tests.integration.gateway.page.looking import NARROW, looking
 from tests.integration.gateway.page.scenes import HOUR, call, hold, run, submit
 from tests.integration.gateway.page.test_actions import Office
 from tests.integration.gateway.rest_node import rest_node
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Route
@@ -106,9 +107,9 @@ def test_the_focus_returns_to_the_confirmation_after_a_failure(
         requests: list[Route] = []
         page.route("**/page/act/*", lambda route: requests.append(route))  # noqa: PLW0108
         page.get_by_role("button", name="Pause orders").press("Enter")
-        with page.expect_request("**/page/act/*"):
-            page.get_by_role("dialog").get_by_role("button", name="Pause").press("Enter")
-        page.locator("dialog :focus").wait_for(state="detached")
+        page.get_by_role("dialog").get_by_role("button", name="Pause").press("Enter")
+        focused = page.locator("dialog :focus")
+        until(lambda: not focused.count() and requests, "the button has lost the focus")
         requests[0].fulfill(status=400, json={"detail": "refused"})
         page.locator("dialog button:focus", has_text="Pause").wait_for()
 
