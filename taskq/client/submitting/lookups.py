@@ -24,7 +24,7 @@ from taskq.client.submitting.marks import (
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.messages.catalogue import Function, GetFunction
 from taskq.messages.flow import Submit
-from taskq.messages.steps import GRAPH_NAME
+from taskq.messages.steps import GRAPH_NAME, PutSteps
 
 # After a deploy, callers use the old options for this long.
 CACHE_SECS = 10.0
@@ -252,6 +252,8 @@ async def complete_marked(
 
 def has_marked_tasks(request: Any) -> bool:
     """Returns whether a request creates any task that is marked."""
+    if type(request) is PutSteps and not request.children:
+        return False  # A shortcut for the ordinary step of a workflow.
     return any(map(is_marked, tasks_in(request)))
 
 

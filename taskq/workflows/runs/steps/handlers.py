@@ -110,6 +110,8 @@ class Handlers:
         If the worker is stopping the run, raises the handled exception instead. The next run will
         continue before the handler, as after a crash.
         """
+        if self._run.conductor is None and sys.exception() is None:
+            return  # A shortcut for the ordinary step of a plain function.
         handling = self._handling()
         if handling is None:
             return
