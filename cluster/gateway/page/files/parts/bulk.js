@@ -84,13 +84,11 @@ const LOST_RESPONSE_NOTE =
 // does not ask workflows to stop, and also ends those that it wakes by ending their relatives.
 export function confirmForFilter(page, action, filter, options = {}) {
   const { states = applicableStates(action, filter), purge = false, ...overrides } = options;
-  const { label, effect, danger } = ACTIONS[action];
+  const { effect } = ACTIONS[action];
   const filterAction = new FilterAction(page, action, filter, states, purge);
   const question = {
-    title: `${label} these tasks?`,
+    ...headingForTasks(action, Infinity),
     text: `All ${taskNoun(states)}s${describeConditions(filter)} ${effect}.`,
-    yes: action === "cancel" ? "Cancel tasks" : label,
-    danger,
     prepare: (controls) => filterAction.prepare(controls),
     ...overrides,
   };

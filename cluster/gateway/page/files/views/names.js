@@ -16,6 +16,7 @@ import {
 import { refusalNotices } from "../parts/problems.js";
 import {
   atLeast,
+  countInDigits,
   countInWords,
   countOrDash,
   dash,
@@ -155,7 +156,7 @@ function narrowSummary(stats) {
     stats.leased > 0 && `${formatCount(stats.leased)} running`,
     stats.scheduled > 0 && `${formatCount(stats.scheduled)} scheduled`,
     stats.retrying > 0 && `${formatCount(stats.retrying)} retrying`,
-    failedCount > 0 && `${formatCount(failedCount)} of ${formatCount(runCount)} runs failed`,
+    failedCount > 0 && `${formatCount(failedCount)} of ${countInDigits(runCount, "run")} failed`,
     completedCount > 0 && `median ${formatRange(stats.p50_range)}`,
   ];
   return joinPresent(facts, " · ");

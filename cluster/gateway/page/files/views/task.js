@@ -30,6 +30,8 @@ import {
 // The colour of the summary in each state that has its own.
 const LEVELS_BY_STATE = { dead: "bad", retrying: "warn", completed: "good" };
 const DELIVERY_TEXT = "This task is internal: taskq has submitted it to deliver a webhook.";
+// This header only tells the cluster which options the submit has set.
+const MARK_HEADER = "taskq-given";
 
 export const taskView = {
   tab: "tasks",
@@ -227,7 +229,9 @@ function detailsSection(task) {
     capitalize(name.replaceAll("_", " ")),
     optionValue(task, name, value),
   ]);
-  const headers = Object.entries(task.headers).map(([name, value]) => [own(name), own(value)]);
+  const headers = Object.entries(task.headers)
+    .filter(([name]) => name !== MARK_HEADER)
+    .map(([name, value]) => [own(name), own(value)]);
   const facts = [
     ["Queue", link(queueUrl(task.queue), shorten(task.queue))],
     ["Priority", task.priority],

@@ -23,7 +23,7 @@ const COLUMNS = [
   ["Busy", "num"],
   ["Failed", "num wide"],
   ["CPU", "num widest"],
-  ["Memory", "num"],
+  ["Memory", "num wide"],
   ["Last seen", "num widest"],
   ["Uptime", "num wide"],
 ];
@@ -105,14 +105,14 @@ function workerRow(page, worker, hasButtons) {
     cell("num", `${formatCount(worker.leased)} of ${formatCount(worker.concurrency)}`),
     cell("num wide", failedCount(worker, page.data.complete)),
     cell("num widest", worker.cpu === null ? dash() : `${Math.round(worker.cpu)} %`),
-    cell("num", worker.memory === null ? dash() : formatSize(worker.memory)),
+    cell("num wide", worker.memory === null ? dash() : formatSize(worker.memory)),
     cell("num widest", `${formatDuration(worker.seen)} ago`),
     cell("num wide", formatBriefDuration(now - worker.since)),
     hasButtons && cell("act", !worker.stopping && stopButton(page, worker)),
   );
 }
 
-// Draws the first cell of a row. On a narrow screen, it also has the failed and the running tasks.
+// Draws the first cell of a row. On a narrow screen, it also has the memory and the tasks.
 function workerHeader(page, worker) {
   const details = [
     worker.name && worker.id.slice(0, 12),
@@ -128,6 +128,7 @@ function workerHeader(page, worker) {
     statusPills(worker),
     h("small", { class: "clamp", title: worker.id }, joinPresent(details, " · ")),
     worker.stopping && h("small", {}, `Its tasks are cut off ${shutdownLimit(worker)}`),
+    worker.memory !== null && h("small", { class: "narrow" }, formatSize(worker.memory)),
     worker.failed > 0 && h("small", { class: "narrow warn" }, failedText),
     worker.leased > 0 && h("small", { class: "narrow" }, runningTasks(worker, page.head.now)),
   );
