@@ -84,6 +84,7 @@ class Backend(BaseTaskBackend):
         self.configured = read_options(alias, params)
         # Django stores `queues` as a set, but a worker serves the queues in the configured order.
         self.queue_order: list[str] = list(params.get("QUEUES", self.queues))
+        self._last_valid_task: Task[..., Any] | None = None
 
     @property
     def client(self) -> Client:
@@ -106,11 +107,14 @@ class Backend(BaseTaskBackend):
     def validate_task(self, task: Task[..., Any]) -> None:
         """Raises InvalidTask if Django or the cluster would refuse the task's options."""
         super().validate_task(task)
+        if task is self._last_valid_task:  # a task is frozen, and `enqueue` validates it each time
+            return
         try:
             self.configured.spec(task).command()  # building the command validates the options
         except (TypeError, ValueError, InvalidRequest) as error:
             raise InvalidTask(f"{task.module_path}: {error}") from None
         discovery.note(task)  # registers the task, so that it can be found by name
+        self._last_valid_task = task
 
     def enqueue(
         self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]

@@ -117,18 +117,17 @@ class BackendOptions:
             return task_value or 0  # the backend's retries are not meant for such a task
         return getattr(self, name) if task_value is None else task_value
 
-    def spec(self, task: Task[..., Any] | None) -> TaskSpec:
-        """Returns a `TaskSpec` with a task's queue, retry options and limits, but no arguments.
+    def spec(self, task: Task[..., Any] | None, **call: Any) -> TaskSpec:
+        """Returns a `TaskSpec` with a task's queue, retry options and limits.
 
-        If `task` is None, the spec has the backend's defaults.
+        If `task` is None, the spec has the backend's defaults. `call` has further fields.
         """
         # These two calls only validate `keep_logs` and `soft_timeout`. The worker applies those
         # options, so they are not part of the spec.
         kept_level(self.of(task, "keep_logs"))
         part_ms(self.of(task, "soft_timeout"), "soft_timeout", self.of(task, "timeout"))
-        tags = None
-        if task and getattr(task, "tags", None):
-            tags = TaskTags(task).fixed
+        if "tags" not in call:
+            call["tags"] = TaskTags(task).fixed if task and getattr(task, "tags", None) else None
         return TaskSpec(
             queue="default" if task is None else task.queue_name,
             name="" if task is None else task.module_path,
@@ -140,7 +139,7 @@ class BackendOptions:
             ttl=self.of(task, "ttl"),
             total_timeout=self.of(task, "total_timeout"),
             keep_args=self.of(task, "keep_args"),
-            tags=tags,
+            **call,
         )
 
     def spec_of_call(
@@ -155,8 +154,8 @@ class BackendOptions:
         if run_at is not None and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at, timezone.get_default_timezone())
         tags_option = getattr(task, "tags", None)
-        spec = replace(
-            self.spec(task),
+        spec = self.spec(
+            task,
             payload=results.payload_of(result),
             headers=headers,
             # Django's priorities are centred on 0, and taskq's on `PRIORITY_DEFAULT`.
