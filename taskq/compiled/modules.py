@@ -18,6 +18,8 @@ _PACKAGES = {
     ),
     "taskq.machine.live": "moves names queue ready ready_times state usage worker",
     "taskq.machine.maps": "changes memory",
+    "taskq.machine.reads": "hiding",
+    "taskq.machine.reads.search": "sieve walk",
     "taskq.machine.records": "due entry id_records id_sets keys position record sorted_keys",
     "taskq.machine.rules": "advance capacity claim ending legacy outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",

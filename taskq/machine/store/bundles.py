@@ -71,6 +71,11 @@ class Bundles:
         """Returns a bundled task, or None. Callers must not modify the task."""
         return self._bundle_of(task_id).find(task_id)
 
+    def cached(self, task_id: bytes) -> Task | None:
+        """Works like `find`, but looks only in the bundle that was used last."""
+        is_cached = len(self._moment) > 0 and task_id.startswith(self._moment)
+        return self._last.find(task_id) if is_cached else None
+
     def first(self, task_id: bytes) -> Task | None:
         """Returns the task if it is the oldest in its bundle, and otherwise None.
 
@@ -143,11 +148,12 @@ class Bundle:
     is cheap. Removing any other task encodes its group again.
     """
 
-    __slots__ = ("_counts", "_groups", "_ids", "_last", "_start", "size")
+    __slots__ = ("_counts", "_found_offset", "_groups", "_ids", "_last", "_start", "size")
 
     def __init__(self, record: bytes | None) -> None:
         self._ids = b""
         self._start = 0  # the ids before this byte offset have been removed
+        self._found_offset = 0  # the offset of the id that `find` has found last
         self._counts: list[int] = []
         self._groups: list[bytes] = []
         self._last: _Group | None = None  # the group that was read last
@@ -168,9 +174,13 @@ class Bundle:
 
     def find(self, task_id: bytes) -> Task | None:
         """Returns the task with this id, or None."""
-        offset = position_of(self._ids, task_id, self._start)
+        # A search reads the newest tasks first, so try the neighbour of the last task found.
+        offset = self._found_offset - ID_SIZE
+        if offset < self._start or self._ids[offset : offset + ID_SIZE] != task_id or not task_id:
+            offset = position_of(self._ids, task_id, self._start)
         if offset < 0:
             return None
+        self._found_offset = offset
         number, row = self._row_at(offset)
         return self._group(number).task(task_id, row)
 
@@ -180,6 +190,8 @@ class Bundle:
         The row is a negative index: in a group of three tasks, the rows are -3, -2 and -1.
         """
         position = (offset - self._start) // ID_SIZE
+        if len(self._counts) * ID_SIZE == len(self._ids) - self._start:
+            return position, -1  # each task has its own group, as tasks with different tags do
         number = 0
         while position >= self._counts[number]:
             position -= self._counts[number]
@@ -218,8 +230,7 @@ class Bundle:
         """Returns the oldest task if it has this id. The next call may overwrite the object."""
         if self._ids[self._start : self._start + ID_SIZE] != task_id:
             return None
-        group = self._group(0)
-        return group.fill(group.shared, task_id, -self._counts[0])
+        return self._group(0).reused_task(task_id, -self._counts[0])
 
     def drop_first(self) -> None:
         """Removes the task that ended first."""
@@ -256,19 +267,33 @@ class _Group:
     end, with negative indexes: the last row is -1.
     """
 
-    __slots__ = ("_head", "_rows", "_submitted_wall", "_token", "encoded", "shared")
+    __slots__ = ("_head", "_reused", "_rows", "_submitted_wall", "_token", "encoded")
 
     def __init__(self, encoded: bytes) -> None:
         self.encoded = encoded
         parts: list[Any] = unpack_array(encoded)
         self._head: bytes = parts[0]
         self._rows: list[Any] = parts[1]
-        self.shared = Task.decode(b"", self._head)  # the object that `Bundle.first` reuses
-        self._token = self.shared.token
-        self._submitted_wall = self.shared.submitted_wall
+        self._reused: Task | None = None  # the object that `reused_task` overwrites
+        # The values of the head. `task` sets them.
+        self._token = 0
+        self._submitted_wall = 0
 
     def task(self, task_id: bytes, row: int) -> Task:
-        return self.fill(Task.decode(task_id, self._head), task_id, row)
+        """Returns a new object for the task of a row."""
+        task = Task.decode(task_id, self._head)
+        self._token = task.token
+        self._submitted_wall = task.submitted_wall
+        return self._fill(task, task_id, row)
+
+    def reused_task(self, task_id: bytes, row: int) -> Task:
+        """Works like `task`, but the next call overwrites the object. That saves decoding."""
+        task = self._reused
+        if task is not None:
+            return self._fill(task, task_id, row)
+        task = self.task(task_id, row)
+        self._reused = task
+        return task
 
     def remove(self, row: int, count: int) -> None:
         """Removes one row and all obsolete rows. `count` is the number of rows in use."""
@@ -281,7 +306,7 @@ class _Group:
         self._head = head.encode()
         self.encoded = pack_array((self._head, rows))
 
-    def fill(self, task: Task, task_id: bytes, row: int) -> Task:
+    def _fill(self, task: Task, task_id: bytes, row: int) -> Task:
         """Overwrites `task`, which is a copy of the group's head, with the fields of a row."""
         rows = self._rows
         offset = row * _ROW_LENGTH

@@ -26,6 +26,7 @@ from taskq.machine.records import keys
 from taskq.messages.terms import Terms, stored_terms
 from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
+from taskq.primitives.shaped import shaped
 from taskq.results import TaskState
 from taskq.text.refusal_text import no_task_text
 
@@ -97,6 +98,7 @@ _NO_HEADERS: Final[dict[str, str]] = {}
 _FIELD_COUNT: Final = 37
 # The msgpack array header of a head that has an extension.
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
+_DEFAULT_TERMS: Final[list[Any]] = list(Terms())
 
 
 @mypyc_attr(acyclic=True)
@@ -406,7 +408,7 @@ class Task:
             length = len(extension)
             task.line = extension[0]
             if extension[1] is not None:
-                task.terms = Terms(*extension[1])
+                task.terms = _terms_of(extension[1])
             if length > 2:
                 task.moved_wall = extension[2]
             if length > 3:
@@ -435,6 +437,12 @@ class Task:
         # fmt: on
         assert version == keys.FORMAT, f"task record of format {version}"
         return task
+
+
+def _terms_of(stored: list[Any]) -> Terms:
+    """Reverses `stored_terms`."""
+    terms: Terms = shaped(Terms, len(_DEFAULT_TERMS), stored + _DEFAULT_TERMS[len(stored) :])
+    return terms
 
 
 def phase_of(task_state: int) -> int:

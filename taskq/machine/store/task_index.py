@@ -695,8 +695,11 @@ class TaskIndex:
         found: list[bytes] = []
         for kinds in (self._previous.kinds, self._current.kinds):
             # There are few distinct kinds, so test each kind only once.
-            fitting = set(filter(fits, set(kinds.values())))
-            if fitting:
+            distinct = set(kinds.values())
+            fitting = set(filter(fits, distinct))
+            if len(fitting) == len(distinct):
+                found.extend(kinds)
+            elif fitting:
                 # Select the ids whose kind fits, without a loop in Python.
                 found += compress(kinds, map(fitting.__contains__, kinds.values()))
         found.sort()

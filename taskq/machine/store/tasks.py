@@ -42,7 +42,7 @@ CONTENT_SIZE_IN_HEAD: Final[int] = KIB
 # Payloads up to this size are read with `get_many`, because frequent calls of `get` make LevelDB
 # compact its files. Larger payloads use `get`, because `get_many` would also load their large
 # neighbours. They are read too rarely to cause many compactions.
-_ITERATED_SIZE_MAX: Final[int] = 16 * KIB
+ITERATED_SIZE_MAX: Final[int] = 16 * KIB
 
 # A callback for prefetching. It returns up to the given number of ids that will be loaded next.
 Upcoming = Callable[[int], list[bytes]]
@@ -55,6 +55,16 @@ def has_payload_record(task: Task) -> bool:
     if task.state >= COMPLETED and task.state != DEAD:
         return task.payload_size > 0 and task.keeps_payload
     return task.payload_size > CONTENT_SIZE_IN_HEAD
+
+
+def _reads_payload_record(task: Task) -> bool:
+    """Works like `has_payload_record` for a task whose payload is known to exist."""
+    if is_payload_in_page(task):
+        return False
+    # A large payload always has its own record. A small payload may have one after the task has
+    # ended, but only if the task has options (`terms`).
+    is_large = task.payload_size > CONTENT_SIZE_IN_HEAD
+    return is_large or (task.terms is not None and has_payload_record(task))
 
 
 def _content_of(record: bytes | None) -> bytes:
@@ -133,7 +143,7 @@ class TaskStore:
 
     def _read_stored(self, task_id: bytes) -> Task | None:
         """Reads a task in any of its stored forms, without applying its lease."""
-        task = self._rows.cached(task_id)
+        task = self._rows.cached(task_id) or self._bundles.cached(task_id)
         if task is not None:
             return task
         head = self._view.get(keys.TASK + task_id)
@@ -306,15 +316,22 @@ class TaskStore:
         """Returns a task's payload. The task must be unfinished, dead, or have `keeps_payload`."""
         if is_payload_in_page(task):
             return self._rows.payload_of(task)
-        # A large payload always has its own record. A small payload may have one after the task has
-        # ended, but only if the task has options (`terms`).
-        if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
+        if _reads_payload_record(task):
             key = keys.PAYLOAD + task.id
-            if task.payload_size <= _ITERATED_SIZE_MAX:
+            if task.payload_size <= ITERATED_SIZE_MAX:
                 return _content_of(self._view.get_many([key])[0])
             return _content_of(self._view.get(key))
         # If the payload is empty, `content` may hold the result instead.
         return task.content if task.payload_size else b""
+
+    def payloads_of(self, tasks: list[Task]) -> list[bytes]:
+        """Works like `payload_of` for tasks with small payloads, and reads them in one batch."""
+        wanted = [keys.PAYLOAD + task.id for task in tasks if _reads_payload_record(task)]
+        records = iter(self._view.get_many(wanted))
+        return [
+            _content_of(next(records)) if _reads_payload_record(task) else self.payload_of(task)
+            for task in tasks
+        ]
 
     def result_of(self, task: Task) -> bytes:
         """Returns a task's result, which must exist."""

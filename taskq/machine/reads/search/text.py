@@ -5,6 +5,8 @@ The forms are tried from the cheapest to the most expensive:
 1. The raw payload. This also finds the strings inside binary formats.
 2. The payload with its JSON escapes resolved, so that "Müller" matches `M\\u00fcller`.
 3. The decoded payload, formatted as a call (`order_id=4711`) and as JSON (`"order_id": 4711`).
+
+Most payloads are ruled out beforehand, by their bytes alone (`clues.py`).
 """
 
 import json
@@ -15,6 +17,8 @@ from collections.abc import Mapping
 import msgpack
 
 from taskq.limits import KIB
+from taskq.machine.reads.search.clues import Clues
+from taskq.machine.reads.search.sieve import is_packed, shows_words
 from taskq.messages.search import SEARCHED_SIZE_MAX
 from taskq.text.call import CELERY_ID_HEADER, celery_body, celery_call, written_call
 
@@ -47,6 +51,7 @@ class Needle:
         decomposed = _fold(unicodedata.normalize("NFD", text))
         self._forms = {_fold(text), composed, decomposed}
         self._words = _required_words(composed)
+        self.clues = Clues(self._forms, self._words)
         self.work = 0  # the total cost of all searches so far
         self.was_partial = False  # whether the last payload was too large to search completely
 
@@ -64,6 +69,10 @@ class Needle:
 
     def is_in_payload(self, payload: bytes, headers: Mapping[str, str]) -> bool:
         """Returns whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain the needle."""
+        if shows_words(headers) and not self.clues.may_be_in(payload[:SEARCHED_SIZE_MAX]):
+            self.work += min(len(payload), SEARCHED_SIZE_MAX) + _TEXT_COST
+            self.was_partial = len(payload) > SEARCHED_SIZE_MAX
+            return False
         call = celery_call(payload) if CELERY_ID_HEADER in headers else None
         if call is not None:
             arguments, _ = call
@@ -71,8 +80,8 @@ class Needle:
             if self.is_in(arguments):
                 return True
             payload = celery_body(payload)  # `arguments` may be truncated, so search the body too
-        is_packed = "msgpack" in headers.get("content-type", "").lower()
-        size_max = _PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX
+        is_msgpack = is_packed(headers)
+        size_max = _PACKED_SIZE_MAX if is_msgpack else SEARCHED_SIZE_MAX
         self.was_partial = len(payload) > size_max
         text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
         folded = self._folded(text)
@@ -85,12 +94,12 @@ class Needle:
         # Decoding is expensive, so skip it if the payload is too large or cannot match.
         if self.was_partial:
             return False
-        if not is_packed and not all(word in folded for word in self._words):
+        if not is_msgpack and not all(word in folded for word in self._words):
             return False
-        cost_per_byte = _UNPACKING_COST if is_packed else _DECODING_COST
+        cost_per_byte = _UNPACKING_COST if is_msgpack else _DECODING_COST
         self.work += cost_per_byte * len(payload)
         try:
-            value = _unpacked(payload) if is_packed else _read_json(text)
+            value = _unpacked(payload) if is_msgpack else _read_json(text)
             if self.is_in(written_call(value) or repr(value)):
                 return True
             return self.is_in(json.dumps(value, ensure_ascii=False, default=repr))

@@ -4,13 +4,15 @@ A `Plan` reads the *candidates*, the tasks that may match, from an index. This m
 candidate against the filter, until the page is full or its work budget is used up. A page may
 therefore be empty, and still have a cursor for the next page.
 
+A text search loads its candidates in batches, and first passes each batch through `sieve.py`.
+
 A candidate's *place* is its sort key, and also serves as the cursor. It is either the task id or a
 position (`records/position.py`).
 
 A `scope` names the queues that the client's API key may see. None means all queues.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from operator import attrgetter
 
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -27,14 +29,15 @@ from taskq.machine.reads.queries import (
     shown_payload,
     stored_state,
 )
-from taskq.machine.reads.search.plan import Plan
+from taskq.machine.reads.search.plan import Candidate, Plan
+from taskq.machine.reads.search.sieve import sift
 from taskq.machine.reads.search.text import Needle
 from taskq.machine.reads.unknown import is_stopped
 from taskq.machine.records.id_records import ID_SIZE
-from taskq.machine.records.position import position_of, submitted_at
+from taskq.machine.records.position import is_timely, position_of, submitted_at
 from taskq.machine.store.task import ENDED_STATES, RETRYING, SUSPENDED, Task
 from taskq.machine.store.task_index import Wanted
-from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD, ITERATED_SIZE_MAX, has_payload_record
 from taskq.messages.search import (
     CountPage,
     CountTasks,
@@ -58,11 +61,15 @@ _BAD_CURSOR = refuse(ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor f
 # The work budget is counted in steps. Taking one candidate from the index costs one step.
 _TAG_STEPS = 2  # counting one entry of the tag index
 _READ_STEPS = 8  # reading one record
+_BATCHED_READ_STEPS = 2  # reading a record just after its neighbour, for the sieve
 _RANDOM_READ_STEPS = 32  # reading a record with a random id, which is far from the previous read
 # A page also ends after reading this many bytes.
 _READ_SIZE_MAX = 8 * MIB
 # A page also ends once the cost of its text search, `Needle.work`, exceeds this.
 _TEXT_WORK_MAX = 2 * MIB
+# A batch of a text search has this share of `LIST_SCAN_MAX`. If a page ends within a batch, the
+# rest of that batch was loaded in vain.
+_BATCH_SHARE = 16
 
 
 def search_tasks(
@@ -182,15 +189,48 @@ class _Walk:
 
     def run(self, after: bytes, take: Callable[[Task], bool]) -> None:
         """Passes each matching task to `take`, which returns whether the page is full."""
-        for place, queue in self.plan.candidates(after):
-            self._steps_left -= 1
-            task = self._load(place, queue)
-            is_full = False
-            if task is not None and self._matches(task):
-                is_full = take(task)
-            if is_full or self._is_budget_spent:
-                self.after = place
+        candidates = self.plan.candidates(after)
+        while True:
+            places, tasks = self._load_batch(candidates)
+            if not places:
                 return
+            are_possible = self._sift(tasks)
+            for index, task in enumerate(tasks):
+                if task is None:
+                    continue
+                self.seen += 1
+                if not are_possible[index]:
+                    continue
+                self._read_steps = _RANDOM_READ_STEPS if _has_random_id(task) else _READ_STEPS
+                is_full = self._matches_records(task) and take(task)
+                if is_full or self._is_budget_spent:
+                    self.after = places[index]
+                    return
+            if self._is_budget_spent:
+                self.after = places[-1]
+                return
+
+    def _load_batch(self, candidates: Iterator[Candidate]) -> tuple[list[bytes], list[Task | None]]:
+        """Takes the next candidates, and returns their places and what `_load` gives for each."""
+        count_max = 1 if self._needle is None else max(LIST_SCAN_MAX // _BATCH_SHARE, 1)
+        places: list[bytes] = []
+        tasks: list[Task | None] = []
+        for place, queue in candidates:
+            self._steps_left -= 1
+            places.append(place)
+            tasks.append(self._load(place, queue))
+            if len(places) == count_max or self._is_budget_spent:
+                break
+        return places, tasks
+
+    def _sift(self, tasks: list[Task | None]) -> list[bool]:
+        """Returns whether each task may match, judging by its attributes and by the sieve."""
+        fitting = [task if task and self._matches_attributes(task) else None for task in tasks]
+        if self._needle is None:
+            return [task is not None for task in fitting]
+        are_possible, size = sift(self._state, self._needle.clues, fitting)
+        self._bytes_left -= size
+        return are_possible
 
     def count_tagged(self, after: bytes) -> None:
         """Adds the candidates from the tag index to `seen`, without reading their tasks."""
@@ -212,6 +252,17 @@ class _Walk:
         self._steps_left -= count * self._read_steps
         self._bytes_left -= size
 
+    def _charge_loading(self, task: Task) -> None:
+        """Charges the budget for reading a head, and for the record that the sieve reads next."""
+        is_sifted = self._needle is not None
+        if _has_random_id(task):
+            self._read_steps = _RANDOM_READ_STEPS
+        else:
+            self._read_steps = _BATCHED_READ_STEPS if is_sifted else _READ_STEPS
+        self._charge(task.head_size)
+        if is_sifted and has_payload_record(task) and task.payload_size <= ITERATED_SIZE_MAX:
+            self._charge(size=0)
+
     def _load(self, place: bytes, queue: str | None) -> Task | None:
         """Loads a candidate. Returns None if it is outside the scope or clearly does not match."""
         tasks = self._state.tasks
@@ -228,16 +279,12 @@ class _Walk:
             return None
         task = tasks.load(task_id)
         assert task is not None, "an index with a task that is not there"
-        position = position_of(task_id, task.submitted_wall)
-        has_random_id = submitted_at(position) is not None
-        self._read_steps = _RANDOM_READ_STEPS if has_random_id else _READ_STEPS
-        self._charge(task.head_size)
+        self._charge_loading(task)
         # If a random id happens to begin with a plausible time, the index may also list the task
         # under that time. Only the entry at the task's real position counts.
-        is_duplicate = is_position and place != position
+        is_duplicate = is_position and place != position_of(task_id, task.submitted_wall)
         if is_duplicate or not covers(self._scope, task.queue):
             return None
-        self.seen += 1
         return task
 
     def _is_in_time_range(self, wall: int) -> bool:
@@ -245,19 +292,21 @@ class _Walk:
         is_too_late = 0 < until <= wall  # 0 means that the range has no end
         return wall >= self._wanted.since_wall_ms and not is_too_late
 
-    def _matches(self, task: Task) -> bool:
-        """Returns whether a task matches the filter. Criteria that need more reads come last."""
+    def _matches_attributes(self, task: Task) -> bool:
+        """Returns whether a task meets the criteria that need no further reads."""
         wanted = self._wanted
-        attributes_match = (
+        return (
             task.state in self.plan.states
-            and (not self.plan.only_suspended or task.steps & SUSPENDED)
+            and (not self.plan.only_suspended or bool(task.steps & SUSPENDED))
             and wanted.queue in (None, task.queue)
             and wanted.name in (None, task.name)
             and self._is_in_time_range(task.submitted_wall)
             and (wanted.tag is None or has_tag(_tags_of(task), wanted.tag))
         )
-        if not attributes_match:
-            return False
+
+    def _matches_records(self, task: Task) -> bool:
+        """Returns whether a task meets the criteria for which other records have to be read."""
+        wanted = self._wanted
         if wanted.error is not None or wanted.message is not None:
             if task.state == RETRYING or not tells_cause(task.reason):
                 # In these cases, `last_failure` reads the task's latest attempt.
@@ -312,6 +361,10 @@ class _Walk:
         elif task.name == GRAPH_NAME and has_payload(task):
             self._charge(task.payload_size)  # The plan may have been read in order to hide it.
         return payload
+
+
+def _has_random_id(task: Task) -> bool:
+    return not is_timely(task.id, task.submitted_wall)
 
 
 def _mean_attempt_size(task: Task) -> int:
