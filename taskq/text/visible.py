@@ -19,7 +19,7 @@ _CONTROLS = [code for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) no
 _DIRECTIONAL_CONTROLS = [0x061C, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x2070)]
 _ESCAPES = {code: f"\\x{code:02x}" for code in _CONTROLS}
 _ESCAPES |= {code: f"\\u{code:04x}" for code in _DIRECTIONAL_CONTROLS}
-_JSON_ESCAPES = {code: f"\\u{code:04x}" for code in (*_CONTROLS, *_DIRECTIONAL_CONTROLS)}
+_ESCAPED_IN_JSON = re.compile(f"[{''.join(map(chr, _ESCAPES))}]")
 _WHITESPACE_ESCAPES = {ord("\n"): "\\n", ord("\t"): "\\t"}
 
 # The blocks that Unicode reserves for right-to-left scripts.
@@ -61,4 +61,5 @@ def visible_json(document: str) -> str:
 
     They can occur only inside strings, so the document's meaning does not change.
     """
-    return document.translate(_JSON_ESCAPES)
+    # `translate` would take several times as long for a document that is not ASCII.
+    return _ESCAPED_IN_JSON.sub(lambda found: f"\\u{ord(found[0]):04x}", document)

@@ -12,9 +12,11 @@ import dataclasses
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from enum import Enum
+from functools import cache, partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -32,31 +34,56 @@ DEBUG_VARIABLE = "TASKQ_DEBUG"
 PIPE_WIDTH = 200
 
 
+class ConvertedList(list[Any]):
+    """A list whose members are ready for JSON, so that `to_json` need not walk them again."""
+
+
+_READY_FOR_JSON = frozenset({type(None), bool, int, float, str, ConvertedList})
+
+
 def to_json(value: object) -> Any:
     """Recursively converts a value from the client library to JSON-compatible types.
 
     UUIDs and dates become strings, and enum members become their lower-case names. Bytes are
     replaced with a text that gives their length.
     """
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {
-            field.name: to_json(getattr(value, field.name)) for field in dataclasses.fields(value)
-        }
-    if isinstance(value, tuple) and hasattr(value, "_asdict"):
-        return {name: to_json(member) for name, member in value._asdict().items()}
-    if isinstance(value, Enum):
-        return value.name.lower()
-    if isinstance(value, datetime):
-        return value.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    if isinstance(value, UUID):
-        return str(value)
-    if isinstance(value, bytes | bytearray):
-        return f"{len(value)} bytes"
-    if isinstance(value, Mapping):
-        return {str(key): to_json(member) for key, member in value.items()}
-    if isinstance(value, list | tuple | set | frozenset):
-        return [to_json(member) for member in value]
-    return value
+    if type(value) in _READY_FOR_JSON:
+        return value
+    return _converter_of(type(value))(value)
+
+
+@cache
+def _converter_of(kind: Any) -> Callable[[Any], Any]:
+    """Returns the function that does the work of `to_json` for the values of one type."""
+    if dataclasses.is_dataclass(kind):
+        names = [field.name for field in dataclasses.fields(kind)]
+        return lambda value: _object_of(names, map(getattr, repeat(value), names, strict=False))
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return partial(_object_of, kind._fields)
+    if issubclass(kind, Enum):
+        return lambda member: member.name.lower()
+    if issubclass(kind, datetime):
+        return _utc_text
+    if issubclass(kind, UUID):
+        return str
+    if issubclass(kind, bytes | bytearray):
+        return lambda data: f"{len(data)} bytes"
+    if issubclass(kind, Mapping):
+        return lambda mapping: _object_of(map(str, mapping), mapping.values())
+    if issubclass(kind, list | tuple | set | frozenset):
+        return lambda members: list(map(to_json, members))
+    return lambda value: value
+
+
+def _object_of(names: Iterable[str], members: Iterable[object]) -> dict[str, Any]:
+    return {
+        name: member if type(member) in _READY_FOR_JSON else to_json(member)
+        for name, member in zip(names, members, strict=True)
+    }
+
+
+def _utc_text(moment: datetime) -> str:
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def print_json(document: object) -> None:
