@@ -1,0 +1,1 @@
+"""Benchmarks of single features, each through the interface that users call."""
