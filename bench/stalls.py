@@ -219,6 +219,8 @@ def questions(task_id: bytes) -> list[Any]:
         *(search.SearchTasks(limit=most), search.SearchTasks(text="absent")),
         *(search.CountTasks(error="OSError"), actions.ListTaskNames(limit=most)),
         search.ListWaits(limit=most),
+        search.ListArguments([task_id]),
+        actions.PreviewActions([actions.Intent(task_id, "cancel")]),
         *(catalogue.ListFunctions(limit=most), catalogue.GetFunction("later", "absent")),
         *(steps.ReadSteps(task_id), steps.FindKey("later", "absent")),
         needed.FindNeededTask([task_id], ["later"]),

@@ -30,7 +30,7 @@ LEADING_MESSAGES = {
         " GetStats GetHistory ListTaskNames"
     ),
     "search": (
-        "SearchTasks CountTasks ListTasks FindTasks DescribeTask ExplainTasks"
+        "SearchTasks CountTasks ListTasks ListArguments FindTasks DescribeTask ExplainTasks"
         " ExplainQueues ListUnknownTasks ListWaits ListFailures ListDead RedriveDead DeleteDead"
         " PreviewActions"
     ),

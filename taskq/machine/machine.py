@@ -116,6 +116,7 @@ QUESTIONS: dict[type, Callable[[State, Any, KeyScope | None], Any]] = {
     search.SearchTasks: search_tasks,
     search.CountTasks: count_tasks,
     search.ListWaits: queries.list_waits,
+    search.ListArguments: queries.list_arguments,
 }
 
 # The permission checks for API keys that are limited to some queues.

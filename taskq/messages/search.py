@@ -10,7 +10,7 @@ from typing import Annotated, NamedTuple
 
 from taskq import limits
 from taskq.commands import ListLimit, MaybeName, MaybeQueue, Stale
-from taskq.fields import Int, JsonName, ListOf, Maybe, Record, Text
+from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text
 from taskq.messages.terms import TAG, TAGS
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
@@ -28,6 +28,7 @@ from taskq.results import (
     Suspended,
     TaskId,
     TaskName,
+    TermMap,
     WallMs,
     Words,
 )
@@ -36,6 +37,9 @@ from taskq.results import (
 TEXT_SIZE_MAX = 500
 # The maximum bytes of a payload that a search result includes.
 ROW_PAYLOAD_SIZE_MAX = 8 * limits.KIB
+# The maximum number of tasks in a `ListArguments`. An older node can refuse a list of this length
+# without closing the connection.
+ARGUMENTS_COUNT_MAX = 32
 # A text search examines only this many bytes at the start of each payload.
 SEARCHED_SIZE_MAX = 256 * limits.KIB
 
@@ -235,4 +239,38 @@ class ListWaits(NamedTuple):
     queue: OfQueue = None
     after: Cursor = None
     limit: ListLimit = 100
+    stale: Stale = False
+
+
+class TaskArguments(NamedTuple):
+    """What a task was submitted with, beyond the fields that a listing has."""
+
+    task_id: TaskId
+    payload: Annotated[MaybeData, "start of the payload; nil: not requested, hidden, or not kept"]
+    payload_hidden: Annotated[Flag, "true: only workers may see the payload"]
+    terms: TermMap
+
+
+class ArgumentList(NamedTuple):
+    """The arguments of the tasks that exist, in the order of the request."""
+
+    tasks: Annotated[list[TaskArguments], ListOf(Record(TaskArguments), ARGUMENTS_COUNT_MAX)]
+
+
+@message(
+    0x6A,
+    Sort.READ,
+    role=Role.PRODUCER,
+    reply=ArgumentList,
+    scope=By.ANSWER,
+    listing=True,
+    since=7,
+)
+class ListArguments(NamedTuple):
+    """Returns the payloads and terms of listed tasks, as DescribeTask does for one task."""
+
+    task_ids: Annotated[list[bytes], ListOf(Id(), ARGUMENTS_COUNT_MAX, 1), "up to 32 tasks"]
+    payload_size_max: Annotated[
+        int, Int(0, ROW_PAYLOAD_SIZE_MAX), "maximum bytes of each payload to return"
+    ] = limits.KIB
     stale: Stale = False

@@ -15,10 +15,12 @@ from taskq.cli import exits
 from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.tasks.filters import filter_flags
+from taskq.cli.tasks.listed_arguments import with_arguments
 from taskq.cli.tasks.suggestions import suggest_searches, suggest_tags
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import (
     PIPE_WIDTH,
+    ConvertedList,
     console,
     note,
     print_answer,
@@ -81,20 +83,9 @@ def tasks_command(client: Client, where: dict[str, Any], newest: bool, **options
     # Fetch one extra task to find out whether the list is truncated.
     tasks = list(client.tasks(**where, limit=limit + 1, newest=newest))
     has_more = len(tasks) > limit
-    tasks = tasks[:limit]
-    # A listing omits a task's arguments and its `terms` (options such as tags). Copy both from the
-    # task's full status.
-    statuses = client.statuses([task.id for task in tasks], args=not options["no_args"])
-    for index, status in enumerate(statuses):
-        if status is not None:
-            tasks[index] = replace(
-                tasks[index],
-                payload=status.payload,
-                payload_hidden=status.payload_hidden,
-                terms=status.terms,
-            )
+    tasks = with_arguments(client, tasks[:limit], args=not options["no_args"])
     if options["as_json"]:
-        print_json({"tasks": [task_document(task) for task in tasks], "more": has_more})
+        print_json({"tasks": ConvertedList(map(task_document, tasks)), "more": has_more})
         return
     order = "newest first" if newest else "oldest first"
     _show(client, tasks, where, limit if has_more else None, order)
@@ -208,7 +199,7 @@ def _documents(client: Client, tasks: Sequence[FoundTask]) -> list[dict[str, Any
     # `TaskStatus.tags` is a computed property, which `replace` cannot set.
     field_names = [field.name for field in fields(FoundTask) if field.name != "tags"]
     statuses = client.statuses([task.id for task in tasks], args=False)
-    documents = []
+    documents = ConvertedList()
     for task, status in zip(tasks, statuses, strict=True):
         if status is not None:
             search_fields = {name: getattr(task, name) for name in field_names}

@@ -60,9 +60,16 @@ from taskq.machine.store.task import (
     no_task,
 )
 from taskq.machine.store.task_index import TaskKind, Wanted
-from taskq.messages.search import ListWaits, WaitCount, WaitPage
+from taskq.messages.search import (
+    ArgumentList,
+    ListArguments,
+    ListWaits,
+    TaskArguments,
+    WaitCount,
+    WaitPage,
+)
 from taskq.messages.steps import GRAPH_NAME
-from taskq.messages.terms import NO_TERMS, write_terms
+from taskq.messages.terms import write_terms
 from taskq.results import (
     ONLY_SUSPENDED,
     Attempt,
@@ -121,15 +128,8 @@ def describe_task(
     task = state.tasks.load(command.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
-    hidden = is_hidden(state, task) or (task.name == GRAPH_NAME and _hides_plan(state, task))
-    payload = shown_payload(state, task) if command.payload_size_max else None
-    if payload:
-        payload = payload[: command.payload_size_max]
+    arguments = _arguments_of(state, task, command.payload_size_max)
     causes = causes_of(state, [task], scope, _AHEAD_COUNT_MAX)
-    # The terms are the task's optional settings, such as its unique key.
-    terms = task.terms or NO_TERMS
-    if hidden and terms.unique:  # the unique key may be derived from the hidden arguments
-        terms = terms._replace(unique="(hidden)")
     view = _whole_view(state, task, None, scope)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
     # `task.steps` is a set of workflow flags, and is 0 for an ordinary task.
@@ -138,14 +138,38 @@ def describe_task(
         [view],
         causes,
         state.wall,
-        payload,
-        hidden,
-        write_terms(terms),
+        arguments.payload,
+        arguments.payload_hidden,
+        arguments.terms,
         task.parent or None,
         has_steps,
         output.has_output,
         output.has_log,
     )
+
+
+def list_arguments(
+    state: State, command: ListArguments, scope: KeyScope | None = None
+) -> ArgumentList:
+    """Returns the payloads and terms of those tasks that exist."""
+    tasks = map(state.tasks.load, command.task_ids)
+    visible = [task for task in tasks if task is not None and covers(scope, task.queue)]
+    return ArgumentList([_arguments_of(state, task, command.payload_size_max) for task in visible])
+
+
+def _arguments_of(state: State, task: Task, payload_size_max: int) -> TaskArguments:
+    """Returns what queries may show of a task's payload and terms."""
+    hidden = is_hidden(state, task) or (task.name == GRAPH_NAME and _hides_plan(state, task))
+    payload = shown_payload(state, task) if payload_size_max else None
+    if payload:
+        payload = payload[:payload_size_max]
+    # The terms are the task's optional settings, such as its unique key.
+    terms = task.terms
+    if terms is None:
+        return TaskArguments(task.id, payload, hidden, {})
+    if hidden and terms.unique:  # the unique key may be derived from the hidden arguments
+        terms = terms._replace(unique="(hidden)")
+    return TaskArguments(task.id, payload, hidden, write_terms(terms))
 
 
 def shown_payload(state: State, task: Task) -> bytes | None:

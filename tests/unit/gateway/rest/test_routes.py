@@ -14,6 +14,7 @@ from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
 from taskq.messages import actions, catalogue, flow, mailbox, needed, output, schedules, steps
+from taskq.messages.search import ListArguments
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -50,6 +51,7 @@ LEFT_OUT = {
     actions.PreviewActions: "it serves the web UI; an action itself reports what it skips",
     actions.ReportShutdownTimeout: "only the workers of a Python app send it",
     commands.ListUnknownTasks: "it serves the web UI; ExplainQueues gives the cause for a queue",
+    ListArguments: "it serves the command line; DescribeTask has the same for one task",
     output.WriteValues: "`values` in the body of a write",
     commands.CreateQueue: "PutQueue without caps",
     commands.RunAgain: "it serves workers that prefetch, and the gateway itself",

@@ -121,6 +121,7 @@ ROWS = {
     "ExplainQueues lanes": lambda w: c.ExplainQueues(["lanes"]),
     "ExplainQueues limits": lambda w: c.ExplainQueues(["limits"]),
     "ListUnknownTasks": lambda w: c.ListUnknownTasks(),
+    "ListArguments": lambda w: search.ListArguments([w.one("ready"), w.one("later")]),
     "ListTaskNames": lambda w: actions.ListTaskNames(limit=5),
     "ListTaskNames queue": lambda w: actions.ListTaskNames("ready", limit=5),
     "ListTaskNames limited": lambda w: (actions.ListTaskNames(limit=5), TENANT),

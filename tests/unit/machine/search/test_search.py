@@ -14,7 +14,7 @@ from taskq.machine.reads.search.text import Needle
 from taskq.machine.records import keys
 from taskq.machine.store import task_index
 from taskq.machine.store.task import CANCELLED, COMPLETED, READY
-from taskq.messages.search import SEARCHED_SIZE_MAX, CountTasks, SearchTasks
+from taskq.messages.search import SEARCHED_SIZE_MAX, CountTasks, ListArguments, SearchTasks
 from tests.unit.machine.search.cluster import Cluster
 
 pytestmark = pytest.mark.pure
@@ -209,3 +209,10 @@ def test_of_long_msgpack_only_the_strings_are_searched():
 )
 def test_the_form_of_an_accent_does_not_matter(text, payload):
     assert Needle(text).is_in_payload(payload.encode(), {})
+
+
+def test_listed_arguments_omit_the_tasks_outside_the_scope():
+    cluster = Cluster()
+    ids = [cluster.submit(queue, payload=b"4711") for queue in ("b", "a.1")]
+    found = cluster.machine.ask(ListArguments(ids, payload_size_max=2), Scope("a.*"))
+    assert [(task.task_id, task.payload) for task in found.tasks] == [(ids[1], b"47")]
