@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from bench.peers.installed import ENVIRONMENT
-from bench.report import alone, compared, overload, speed
+from bench.report import alone, compared, features, overload, speed
 from bench.report.lines import Line
 from bench.report.markdown import Row
 
@@ -104,6 +104,7 @@ PARTS = (
     _backlog("backlog-queues-1k", 4, 1_000_000, 1024, 1_000),
     _whole("listing", 1, alone.listing),
     _whole("search", 4, alone.search),
+    _whole("features", 1.5, features.lines),
     _stalls("uuid7"),
     _stalls("uuid4"),
     _whole("backup", 2, alone.backup),

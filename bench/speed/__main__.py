@@ -1,7 +1,6 @@
 """Runs the speed benchmarks, and prints the figures, ratios and a line of JSON for each."""
 
 import signal
-import subprocess
 import tempfile
 from collections.abc import Callable
 from functools import partial
@@ -9,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from bench.harness.earlier import ROOT, tree_of
-from bench.peers import installed, ours
+from bench.harness.versions import trees_of
+from bench.peers import installed
 from bench.report.markdown import Row
 from bench.report.record import circumstances, finish
 from bench.report.speed import print_figures
@@ -65,35 +64,14 @@ def main(
         systems.check(systems.FOLDER, [TEMPORAL])
     shared = circumstances()
     with tempfile.TemporaryDirectory(prefix="taskq-speed-") as home:
-        trees = {ours.NAME: ROOT}
+        trees = trees_of(against, Path(home))
         if against:
-            name, tree = _other_version(against, Path(home))
-            trees[name] = tree
-            shared["against"] = name
+            _, shared["against"] = trees
         plan = Plan(trees, peers, rounds, secs, scale)
         for part in parts:
             row = {**shared, "part": part, "secs": secs, **_PARTS[part](plan)}
             finish("speed", row, keep=keep and peers and scale == 1 and not against)
             print_figures(row)
-
-
-def _other_version(source: str, home: Path) -> tuple[str, Path]:
-    """Returns the display name and the source folder of the version to compare with.
-
-    Raises UsageError unless both versions are compiled, or both are pure Python.
-    """
-    try:
-        commit, tree = tree_of(source, home)
-    except subprocess.CalledProcessError:
-        raise click.UsageError(f"--against: {source} is not a commit or a clone") from None
-    own_build = ours.build_of(ROOT)
-    other_build = ours.build_of(tree)
-    if own_build != other_build:
-        raise click.UsageError(
-            f"this build is {own_build}, but that of {source} is {other_build}."
-            " Compile both, or set TASKQ_BUILD=pure"
-        )
-    return f"{ours.NAME} at {commit}", tree
 
 
 if __name__ == "__main__":
