@@ -4,6 +4,8 @@ A delivery is a task that the cluster submits itself, to `WEBHOOK_QUEUE`. The no
 any other task. The web UI shows deliveries under their own name instead.
 """
 
+from typing import Any
+
 from cluster.gateway.page.asking import Asker
 from taskq.limits import WEBHOOK_QUEUE
 from taskq.messages.actions import ListTaskNames, TaskNameView
@@ -39,7 +41,7 @@ def history_without(history: History, deliveries: History) -> History:
     if not history.times:
         return history
     series = history.series[0]
-    remainders = {}
+    remainders: dict[str, Any] = {}
     for name in _COUNTED_SERIES:
         by_time = dict(zip(deliveries.times, getattr(deliveries.series[0], name), strict=True))
         samples = zip(history.times, getattr(series, name), strict=True)

@@ -153,7 +153,7 @@ def names_command(client: Client, queue: str | None, as_json: bool) -> None:
 
 
 def _range_text(limits: tuple[float, float] | None) -> str:
-    """Returns a text such as "1s to 2.5s", or one duration if both limits are the same."""
+    """Returns a text such as "1 s to 2.5 s", or one duration if both limits are the same."""
     return " to ".join(map(duration_text, dict.fromkeys(limits or ())))
 
 

@@ -336,7 +336,7 @@ class _Outline:
             owner.ended = step.ended_at
         if step.kind in (WAIT, FIRST):
             entry = self._finish_wait(entry, step)
-        elif entry.kind == STEP and self._retry_timers.pop(entry.name, None):
+        elif entry.kind == STEP and entry.name in self._retry_timers:
             entry = self._finish_retries(entry)
         else:
             self._append(entry)
@@ -349,6 +349,7 @@ class _Outline:
 
     def _finish_retries(self, result: Entry) -> Entry:
         """Gives the entry of a retried step its result, and returns that entry."""
+        del self._retry_timers[result.name]
         entry = self._by_name[result.name]
         entry.attempt_count += result.attempt_count
         entry.state = result.state
