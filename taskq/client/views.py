@@ -282,7 +282,9 @@ def task_details(details: TaskDetails) -> TaskStatus:
 
 def queue_status(view: QueueView) -> QueueStatus:
     """Converts the protocol's record of a queue to a `QueueStatus`."""
-    return QueueStatus(**converted(view, PYTHON) | {"refusals": tuple(view.refusals)})
+    values = converted(view, PYTHON)
+    values["refusals"] = tuple(view.refusals)
+    return QueueStatus(**values)
 
 
 def worker_status(view: WorkerView) -> WorkerStatus:

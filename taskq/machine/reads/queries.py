@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice, takewhile
+from typing import Any
 
 from taskq.commands import (
     DescribeTask,
@@ -508,7 +509,8 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
-        counts = *queue.counts, queue.suspended, queue.max_waiting, queue.lane_max_waiting
+        caps = queue.max_waiting, queue.lane_max_waiting
+        counts: tuple[Any, ...] = *queue.counts, queue.suspended, *caps
         view = QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts)
         behind_ms = oldest_ready_ms(state, queue, state.wall)
         views.append(view._replace(oldest_ready_ms=behind_ms, refusals=refusals.of(queue)))
