@@ -101,7 +101,7 @@ class Program:
         carts = [Cart(number=line.count, line=line) for line in _lines(count, UTC)]
         return self._argument(Cart, carts)
 
-    def _argument(self, kind: type, values: list[pydantic.BaseModel]) -> Figures:
+    def _argument(self, kind: type, values: list[Line] | list[Cart]) -> Figures:
         def store(values: list[kind]) -> None: ...  # type: ignore[valid-type]
 
         with taskq.App(self._url) as app:
@@ -129,7 +129,7 @@ class Program:
                     charge_task.enqueue(order, "Ann Lee")
 
         figures = self._least(enqueue_all)
-        default_task_backend.client.purge_queue("default")  # type: ignore[attr-defined]
+        default_task_backend.client.purge_queue("default")
         return figures
 
     def _least(self, action: Action) -> Figures:

@@ -69,9 +69,10 @@ def _pairs(collection: Any, data: Any) -> Iterator[tuple[Any, Any]]:
 
 def _names_by_key(record: object, data: dict[str, Any]) -> dict[str, str]:
     """Returns the name of each field that the data has, by its key there, which may be an alias."""
+    kind: Any = type(record)
     names = {}
     extra = getattr(record, "__pydantic_extra__", None) or ()
-    for name, alias in (*_aliases(type(record)), *zip(extra, extra, strict=True)):
+    for name, alias in (*_aliases(kind), *zip(extra, extra, strict=True)):
         key = alias if alias in data else name
         if key in data:
             names[key] = name

@@ -47,9 +47,8 @@ def to_json(value: object) -> Any:
     UUIDs and dates become strings, and enum members become their lower-case names. Bytes are
     replaced with a text that gives their length.
     """
-    if type(value) in _READY_FOR_JSON:
-        return value
-    return _converter_of(type(value))(value)
+    kind: Any = type(value)
+    return value if kind in _READY_FOR_JSON else _converter_of(kind)(value)
 
 
 @cache
