@@ -41,7 +41,7 @@ def test_every_view_shows_what_there_is_without_a_barrier(
         (dead,) = httpx.get(f"{shop.pages['n2']}v1/dead?limit=1", timeout=30).json()["tasks"]
         for address, text in {**VIEWS, f"#/tasks/{dead['task_id']}": "Timeline"}.items():
             page.goto(shop.pages["n2"] + address)
-            page.get_by_text(text).first.wait_for()
+            page.get_by_text(text).filter(visible=True).first.wait_for()
             found = Axe().run(page)
             assert not found.violations_count, f"{address}: {found.generate_report()}"
             width = page.evaluate("document.documentElement.scrollWidth")
