@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import taskq
-from taskq.limits import PRIORITY_MAX
+from taskq.limits import LIST_SCAN_MAX, PRIORITY_MAX
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
 from tests.integration.gateway.page.looking import confirm, looking, settle
@@ -177,7 +177,8 @@ def test_a_filter_that_is_typed(browser: Browser, office: Office) -> None:
 
 def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) -> None:
     task = {"queue": "many", "delay": HOUR}
-    submit(office.client, [{**task, **call("a Needle")}] + [task] * 2_500)
+    # One page of a text search examines fewer tasks than these.
+    submit(office.client, [{**task, **call("a Needle")}] + [task] * 3 * LIST_SCAN_MAX)
     with logged_in(browser, office.url) as page:
         second_page = "**/scan/tasks?*after=*"
         page.route(second_page, lambda _route: None)  # it is never answered
