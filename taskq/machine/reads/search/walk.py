@@ -68,7 +68,7 @@ _READ_SIZE_MAX = 8 * MIB
 # A page also ends once the cost of its text search, `Needle.work`, exceeds this.
 _TEXT_WORK_MAX = 2 * MIB
 # A batch of a text search has this share of `LIST_SCAN_MAX`. If a page ends within a batch, the
-# rest of that batch was loaded in vain.
+# rest of that batch was loaded in vain. A batch must not exceed `HEADS_AT_ONCE`.
 _BATCH_SHARE = 16
 
 
@@ -211,16 +211,29 @@ class _Walk:
                 return
 
     def _load_batch(self, candidates: Iterator[Candidate]) -> tuple[list[bytes], list[Task | None]]:
-        """Takes the next candidates, and returns their places and what `_load` gives for each."""
+        """Takes the next candidates, and returns their places and their tasks.
+
+        A task is None if it is outside the scope or clearly does not match.
+        """
         count_max = 1 if self._needle is None else max(LIST_SCAN_MAX // _BATCH_SHARE, 1)
         places: list[bytes] = []
-        tasks: list[Task | None] = []
+        wanted_indexes: list[int] = []
         for place, queue in candidates:
-            self._steps_left -= 1
+            if self._needs_loading(place, queue):
+                wanted_indexes.append(len(places))
             places.append(place)
-            tasks.append(self._load(place, queue))
-            if len(places) == count_max or self._is_budget_spent:
+            if len(places) == count_max:
                 break
+        self._steps_left -= len(places)
+        store = self._state.tasks
+        ids = [places[index][-ID_SIZE:] for index in wanted_indexes]
+        loaded = store.load_many(ids) if len(ids) > 1 else [store.load(task_id) for task_id in ids]
+        tasks: list[Task | None] = [None] * len(places)
+        for index, task in zip(wanted_indexes, loaded, strict=True):
+            assert task is not None, "an index with a task that is not there"
+            self._charge_loading(task)
+            if self._counts(task, places[index]):
+                tasks[index] = task
         return places, tasks
 
     def _sift(self, tasks: list[Task | None]) -> list[bool]:
@@ -263,29 +276,23 @@ class _Walk:
         if is_sifted and has_payload_record(task) and task.payload_size <= ITERATED_SIZE_MAX:
             self._charge(size=0)
 
-    def _load(self, place: bytes, queue: str | None) -> Task | None:
-        """Loads a candidate. Returns None if it is outside the scope or clearly does not match."""
-        tasks = self._state.tasks
-        task_id = place[-ID_SIZE:]
-        is_position = len(place) > ID_SIZE
+    def _needs_loading(self, place: bytes, queue: str | None) -> bool:
+        """Returns False if the indexes alone show that a candidate does not match."""
         # Most ids begin with their creation time. The others are called random here.
         # `submitted_at` gives the submission time for a random id, and None for any other id.
-        submitted_wall = submitted_at(place) if is_position else None
+        submitted_wall = submitted_at(place) if len(place) > ID_SIZE else None
         if queue is not None and not self.plan.allows_queue(queue):
-            return None
+            return False
         if submitted_wall is not None and not self._is_in_time_range(submitted_wall):
-            return None
-        if tasks.rules_out(self._index_filter, task_id):
-            return None
-        task = tasks.load(task_id)
-        assert task is not None, "an index with a task that is not there"
-        self._charge_loading(task)
+            return False
+        return not self._state.tasks.rules_out(self._index_filter, place[-ID_SIZE:])
+
+    def _counts(self, task: Task, place: bytes) -> bool:
+        """Returns whether a loaded candidate is in the scope, and is not a duplicate."""
         # If a random id happens to begin with a plausible time, the index may also list the task
         # under that time. Only the entry at the task's real position counts.
-        is_duplicate = is_position and place != position_of(task_id, task.submitted_wall)
-        if is_duplicate or not covers(self._scope, task.queue):
-            return None
-        return task
+        is_duplicate = len(place) > ID_SIZE and place != position_of(task.id, task.submitted_wall)
+        return not is_duplicate and (self._scope is None or covers(self._scope, task.queue))
 
     def _is_in_time_range(self, wall: int) -> bool:
         until = self._wanted.until_wall_ms
