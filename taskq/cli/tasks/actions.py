@@ -204,7 +204,8 @@ def redrive_command(
     """
     id_count = len(selection_options["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
-    outcome = verbs.redrive(client, _selection(client, **selection_options), rewind, yes=yes)
+    tasks = _selection(client, **selection_options)
+    outcome = verbs.redrive(client, tasks, rewind, yes=yes, oldest_first=rewind is not None)
     _report_and_exit(outcome, as_json)
 
 
@@ -237,10 +238,14 @@ def _selection(
 ) -> Selection:
     if bool(ids_or_prefixes) == bool(where or every):
         raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
-    if not ids_or_prefixes:
-        return Selection(None, where)
-    distinct_ids = list(dict.fromkeys(resolve_ids(client, ids_or_prefixes)))
-    return Selection(distinct_ids, where)
+    return selection_of(client, ids_or_prefixes, where)
+
+
+def selection_of(
+    client: Client, ids_or_prefixes: Sequence[IdOrPrefix], where: Mapping[str, Any]
+) -> Selection:
+    """Selects the named tasks, each once, or else all that match `where`."""
+    return Selection(list(dict.fromkeys(resolve_ids(client, ids_or_prefixes))) or None, where)
 
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:

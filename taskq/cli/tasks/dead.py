@@ -18,12 +18,12 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks import verbs
-from taskq.cli.tasks.actions import from_options, rewind_of
+from taskq.cli.tasks.actions import from_options, rewind_of, selection_of
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.filters import as_flags
 from taskq.cli.tasks.outcome import Outcome
 from taskq.cli.tasks.task import report_task, task_document
-from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_id, resolve_ids
+from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_id
 from taskq.cli.tasks.verbs import Selection
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import age_text, count_text, counted, date_text, moment_text
@@ -267,7 +267,7 @@ def redrive_dead(
     id_count = len(chosen["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
     tasks = _selection(client, **chosen)
-    _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True), as_json)
+    _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True, oldest_first=True), as_json)
 
 
 @dead_command.command("delete")
@@ -287,11 +287,7 @@ def _selection(
     selectors = [bool(ids_or_prefixes), queue is not None, every]
     if selectors.count(True) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
-    if ids_or_prefixes:
-        return Selection(
-            list(dict.fromkeys(resolve_ids(client, ids_or_prefixes))), {"state": "dead"}
-        )
-    return Selection(None, {"state": "dead", "queue": queue})
+    return selection_of(client, ids_or_prefixes, {"state": "dead", "queue": queue})
 
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
