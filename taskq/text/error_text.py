@@ -50,6 +50,8 @@ _VARYING = re.compile(
 )
 # Matches the ending that `with_location` adds, and captures the place.
 _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+, line [0-9]+, in [^()]+)\)$")
+# The ending of a `message` filter that selects only errors without a place.
+_NO_STACK = "(no stack)"
 # Matches the line number in a place.
 _LINE_NUMBER = re.compile(r", line [0-9]+(?=, in )")
 # Every failed workflow step raises StepFailed, with a message from `step_failed_text`. The step's
@@ -210,8 +212,9 @@ class ErrorCause(NamedTuple):
     def matches(self, error: str | None, message: str | None) -> bool:
         """Returns whether this error matches both filters. A filter of None matches anything."""
         # Each form is a pair of an error type and a message. It is enough that one pair matches.
-        whole_function = self.error, _LINE_NUMBER.sub("", self.group[1])
-        forms = (self.group, whole_function, (self.error, self.message), split_error(self.line))
+        exact = self.error, exact_message(self.place, self.message)
+        whole_function = self.error, _LINE_NUMBER.sub("", exact[1])
+        forms = (exact, whole_function, (self.error, self.message), split_error(self.line))
         for own_error, own_message in forms:
             if error in (None, own_error) and message in (None, own_message):
                 return True
@@ -229,6 +232,13 @@ class _StackFrame(NamedTuple):
 def any_message(place: str) -> str:
     """Returns the `message` filter for all errors at a place. It is empty if `place` is empty."""
     return f"* ({place})" if place else ""
+
+
+def exact_message(place: str, message: str) -> str:
+    """Returns the `message` filter that selects one group, even if others have the same message."""
+    if place:
+        return any_message(place)
+    return message if message.endswith(_NO_STACK) else f"{message} {_NO_STACK}".lstrip()
 
 
 def cause_of(error: str, reason: str = "") -> ErrorCause:

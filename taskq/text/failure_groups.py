@@ -7,7 +7,7 @@ groups of several pages. A failure's place is the line of code that raised the e
 from collections import Counter, defaultdict
 
 from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, MessageCount, TaskState
-from taskq.text.error_text import ErrorCause, any_message, bare_message
+from taskq.text.error_text import ErrorCause, bare_message, exact_message
 
 
 def group_of_one(
@@ -57,8 +57,7 @@ class FailureGroups:
 
     def add(self, group: FailureGroup) -> None:
         """Adds a group, and merges it with an existing group if they match."""
-        # `any_message` gives the pattern "* (PLACE)", or "" if the place is unknown.
-        key_message = any_message(group.place) or group.message
+        key_message = exact_message(group.place, group.message)
         key = group.name, group.error, key_message
         self._messages[key].update(dict(group.messages))
         other = self._groups.get(key)
@@ -79,22 +78,25 @@ class FailureGroups:
         """Returns the groups in the order in which they first appeared.
 
         A group's name, error and message also serve as its search filter. If a message also occurs
-        at another place, it is replaced with a pattern that names the group's place.
+        at another place, it is replaced with a pattern that names the group's place, or its lack.
         """
+        # A node of 0.6.0 reports no `messages`, so the group's own message stands for them.
+        messages_of = {
+            key: self._messages[key] or [group.message] for key, group in self._groups.items()
+        }
         place_counts = Counter(
             (name, error, message)
-            for (name, error, _), messages in self._messages.items()
+            for (name, error, _), messages in messages_of.items()
             for message in messages
         )
         groups = []
         for key, group in self._groups.items():
             name, error, key_message = key
-            messages = self._messages[key]
-            is_ambiguous = any(place_counts[name, error, message] > 1 for message in messages)
+            is_ambiguous = any(place_counts[name, error, text] > 1 for text in messages_of[key])
             groups.append(
                 group._replace(
                     message=key_message if is_ambiguous else group.message,
-                    messages=[MessageCount(*pair) for pair in messages.most_common()],
+                    messages=[MessageCount(*pair) for pair in self._messages[key].most_common()],
                 )
             )
         return groups

@@ -160,6 +160,34 @@ def test_each_line_of_a_function_is_a_group_whose_fields_select_only_its_tasks(e
         assert selected.matched == group.dead
 
 
+def test_a_group_without_a_stack_selects_no_task_with_one() -> None:
+    desk = Desk()
+    stackless = cause_of(TRACEBACK.format("Ann")).line
+    for retries, text in (0, TRACEBACK.format("Ann")), (0, stackless), (1, stackless):
+        desk.submit(max_retries=retries)
+        desk.fail(*desk.claim(), text)
+    retrying = desk.machine.ask(commands.ListFailures())
+    dead = desk.machine.ask(commands.ListFailures(after=retrying.after))
+
+    groups = added_up(retrying.groups + dead.groups)
+
+    queries = [CountTasks(error=group.error, message=group.message) for group in groups]
+    assert [group.count for group in groups] == [2, 1]
+    assert [desk.machine.ask(query).matched for query in queries] == [2, 1]
+
+
+def test_groups_of_an_older_node_with_one_message_get_different_filters() -> None:
+    desk = Desk()
+    for function in ("mail", "call"):
+        desk.submit(max_retries=0)
+        desk.fail(*desk.claim(), f"E: no (shop.py, line 3, in {function})")
+    page = desk.machine.ask(commands.ListFailures(after=b"d"))
+
+    groups = added_up(group._replace(message="no", messages=[]) for group in page.groups)
+
+    assert len({group.message for group in groups}) == 2
+
+
 def test_a_place_without_a_line_selects_the_whole_function() -> None:
     desk = Desk()
     for place in ("line 3, in mail", "line 4, in mail", "line 9, in call"):
