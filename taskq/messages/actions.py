@@ -207,6 +207,11 @@ class ActOnIds(NamedTuple):
     by_state: Flag = False
 
 
+# The maximum number of intents in a request. A node of 0.6.0 answers a longer list in a request
+# that it does not know by closing the connection.
+PREVIEW_COUNT_MAX = 64
+
+
 class Intent(NamedTuple):
     """An action that an operator considers for one task."""
 
@@ -238,7 +243,9 @@ class Previews(NamedTuple):
     """The previews of some intents."""
 
     previews: Annotated[
-        list[Preview], ListOf(Record(Preview), ACT_COUNT_MAX), "one for each intent, in their order"
+        list[Preview],
+        ListOf(Record(Preview), PREVIEW_COUNT_MAX),
+        "one for each intent, in their order",
     ]
     wall_ms: Now
 
@@ -258,7 +265,7 @@ class PreviewActions(NamedTuple):
     Each intent is judged as if it were the only one.
     """
 
-    intents: Annotated[list[Intent], ListOf(Record(Intent), ACT_COUNT_MAX, 1), "the actions"]
+    intents: Annotated[list[Intent], ListOf(Record(Intent), PREVIEW_COUNT_MAX, 1), "the actions"]
     by_id: Annotated[Flag, "true: as for plain `task_ids`; false: as for a filter"] = False
     stale: Stale = False
 

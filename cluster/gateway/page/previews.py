@@ -1,20 +1,15 @@
-"""Tells the web UI which actions the cluster would accept, before the user confirms one.
+"""Tells the dialogs and the view of a task what actions would do, before they are confirmed."""
 
-The cluster judges that with the rules of the actions themselves (`PreviewActions`). Below feature
-level 7 it cannot. The web UI then offers every action that fits the task's state.
-"""
-
-from collections.abc import Mapping, Sequence
-from itertools import batched
+from collections.abc import Mapping
 from typing import Any
 from uuid import UUID
 
 from cluster.gateway.page.asking import Asker, Params, cursor_of, cursor_text, id_of
 from cluster.gateway.page.known_names import known_names
+from cluster.gateway.page.offers import previews_of, retriable_instead, workflows_instead
 from cluster.gateway.page.search import Scan, filter_from
 from cluster.gateway.page.skips import explained_skips
-from taskq.errors import ErrorCode, RequestRefused
-from taskq.messages.actions import ACT_COUNT_MAX, Action, Intent, Preview, PreviewActions
+from taskq.messages.actions import ACT_COUNT_MAX, Action, Intent
 from taskq.messages.search import SearchTasks
 from taskq.results import FINAL_STATES, TaskState, TaskView
 
@@ -36,7 +31,7 @@ async def preview(asker: Asker, params: Params) -> dict[str, object]:
         after = page.after
     intents = [Intent(task_id, params.get("action", "")) for task_id in task_ids]
     by_id = "by_id" in params
-    previews = await _previews(asker, intents, by_id=by_id)
+    previews = await previews_of(asker, intents, by_id=by_id)
     if previews is None:
         return {"is_known": False}
     accepted = [preview for preview in previews if not preview.reason]
@@ -48,20 +43,9 @@ async def preview(asker: Asker, params: Params) -> dict[str, object]:
         "has_workflows": any(preview.is_workflow for preview in accepted),
         "has_undos": any(preview.has_undos for preview in accepted),
         "skipped": explained_skips(reasons, single=by_id),
-        "instead": await _workflows_instead(asker, previews),
+        "instead": list((await workflows_instead(asker, previews)).values()),
         "after": cursor_text(after),
     }
-
-
-async def _workflows_instead(asker: Asker, previews: Sequence[Preview]) -> list[dict[str, object]]:
-    """Lists the dead workflows whose redrives would run the skipped children again."""
-    names = {preview.instead: preview.instead_name for preview in previews if preview.instead}
-    intents = [Intent(task_id, Action.REDRIVE.value) for task_id in names]
-    verdicts = await _previews(asker, intents, by_id=False) or []
-    return [
-        {"id": str(UUID(bytes=task_id)), "name": name, "is_accepted": not verdict.reason}
-        for (task_id, name), verdict in zip(names.items(), verdicts, strict=False)
-    ]
 
 
 async def refusals(
@@ -82,14 +66,15 @@ async def refusals(
     intents = [Intent(task.task_id, action.value) for action in actions]
     if workflow and task.state in (TaskState.DEAD, TaskState.CANCELLED):
         intents += _redrives_from_steps(task, workflow, advice)
-    previews = await _previews(asker, intents, by_id=True) or []
+    previews = await previews_of(asker, intents, by_id=True) or []
+    retriable = await retriable_instead(asker, previews)
     refused = [pair for pair in zip(intents, previews, strict=False) if pair[1].reason]
     return {
         "actions": {
             intent.action: {
                 "reason": preview.reason,
                 "text": preview.message,
-                "instead": preview.instead is not None,
+                "instead": preview.instead in retriable,
             }
             for intent, preview in refused
             if intent.step is None
@@ -118,21 +103,6 @@ def _redrives_from_steps(
             Intent(id_of(choice["task_id"]), redrive, choice["step"], choice["keeps_keys"])
         )
     return list(dict.fromkeys(intents))
-
-
-async def _previews(
-    asker: Asker, intents: Sequence[Intent], *, by_id: bool
-) -> list[Preview] | None:
-    """Returns a preview for each intent, or None if the cluster's feature level has no previews."""
-    previews: list[Preview] = []
-    try:
-        for batch in batched(intents, ACT_COUNT_MAX, strict=False):
-            previews += (await asker.ask(PreviewActions(list(batch), by_id))).previews
-    except RequestRefused as error:
-        if error.code != ErrorCode.UNKNOWN_MESSAGE:
-            raise
-        return None
-    return previews
 
 
 # The scans with which dialogs prepare their questions.

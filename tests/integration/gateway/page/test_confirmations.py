@@ -1,6 +1,7 @@
 """An action does what its confirmation says, once, and is offered only if it will be accepted."""
 
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -202,6 +203,21 @@ def test_a_limit_changes_only_in_the_edited_field(site: SimpleNamespace) -> None
     assert limits() == []
 
 
+def test_a_close_that_is_sent_again_ends_when_the_first_would(site: SimpleNamespace) -> None:
+    site.client.call(PutLimit("post", 10, 1_000, 2))
+    with opened(site, "limits") as page:
+        press(page, "Close post")
+        page.get_by_label("Duration in seconds").fill(str(2 * HOUR))
+        lose_next_response(page)
+        press(page.get_by_role("dialog"), "Close")
+        page.get_by_role("button", name="Send again").wait_for()
+        page.clock.set_system_time(time.time() + HOUR)
+        confirm(page, "Send again")
+    (closed,) = site.client.call(ListLimits()).limits
+    assert closed.until_wall_ms / 1_000 - time.time() == pytest.approx(HOUR, abs=HOUR / 4)
+    site.client.call(DeleteLimit("post"))
+
+
 @pytest.mark.parametrize(
     ("address", "button"),
     [
@@ -227,7 +243,9 @@ def test_the_retry_of_a_fatal_child_offers_its_workflow(
 def test_a_refunded_order_offers_only_the_redrive_that_charges_again(site: SimpleNamespace) -> None:
     handle = dead_workflow(site, "order", broken="label")
     with opened(site, "tasks?name=order&state=dead") as page:
-        press(page, "Retry: order")
+        page.get_by_role("row", name=str(handle.id)).wait_for()
+        assert page.get_by_role("button", name="Retry: order").count() == 0
+        press(page, "Retry all that match")
         page.get_by_text("This would change no task.").wait_for()
         assert page.get_by_role("dialog").get_by_role("button").all_inner_texts() == ["Back"]
 

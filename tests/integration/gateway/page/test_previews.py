@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import taskq
-from cluster.gateway.page import previews
+from cluster.gateway.page import previews, search
 from taskq.errors import ErrorCode
 from taskq.messages.actions import ActOnTasks, Intent, PreviewActions
 from taskq.messages.steps import RedriveFrom, RedriveKeepingKeys
@@ -178,6 +178,26 @@ def test_a_fatal_grandchild_names_the_outermost_dead_workflow(shop):
     preview = preview_of(shop, Intent(dead_child(shop).id.bytes, "redrive"))
     assert preview.instead == outer.id.bytes
     assert preview.instead_name == "outer"
+
+
+@pytest.mark.parametrize(
+    ("scene", "offer"),
+    [
+        (waiting_task, "run_now"),
+        (dead_grandparent, "redrive"),
+        (fatal_grandchild, "redrive"),
+        (handled_child, "redrive"),
+        (task_whose_key_is_taken, None),
+        (undone_order, None),
+        (suspended_order, None),
+    ],
+)
+def test_a_row_offers_only_an_action_that_would_be_accepted(shop, scene, offer):
+    task_id = str(scene(shop).id)
+    listing = asking(shop, lambda client: search.tasks(asker_of(client), {}))
+    found = asking(shop, lambda client: view(client, "search", q=task_id))
+    rows = [row for row in listing["tasks"] + found["ids"]["tasks"] if row["id"] == task_id]
+    assert [row.get("offer") for row in rows] == [offer, offer]
 
 
 def test_an_unknown_action_is_refused(shop):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import taskq
+from taskq.functions.failure import describe_stacks
 from tests.integration.gateway.page import scenes
 from tests.integration.gateway.page.looking import confirm, looking
 from tests.integration.gateway.page.orders import working
@@ -109,3 +110,17 @@ def test_a_task_that_hung_shows_its_stack_without_a_click(browser: Browser, offi
         stack.wait_for(state="visible")
         assert "in print_label" in stack.inner_text()
         assert "in wait_for_the_printer" in stack.inner_text()
+
+
+def test_a_run_that_its_worker_has_stopped_shows_its_stack(
+    browser: Browser, office: Office
+) -> None:
+    """A real stop would have to be reported within a margin of its time limit."""
+    stack = [(__file__, 12, "print_label"), (__file__, 20, "wait_for_the_printer")]
+    error = describe_stacks("taskq.RunStopped: the time limit of 5 s was exceeded", [stack])
+    (handle,) = scenes.run(office.client, [{"queue": "labels", "max_retries": 0}], error)
+    with looking(browser, f"{office.url}#/tasks/{handle.id}") as page:
+        shown = page.locator("details", has_text="Stack where it was stopped").locator("pre")
+        shown.wait_for(state="visible")
+        assert "line 12, in print_label" in shown.inner_text()
+        assert "line 20, in wait_for_the_printer" in shown.inner_text()

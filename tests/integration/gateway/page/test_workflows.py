@@ -221,7 +221,7 @@ def test_a_handled_error_warns_of_new_keys_and_does_not_highlight_retry(
             task_id = at_rest(marked.submit(), "its end")
     with looking(browser, f"{site.office.url}#/tasks/{task_id}") as page:
         log_in(page, "boss")
-        assert warning in page.get_by_text("a retry cannot help").inner_text()
+        assert warning in page.get_by_text("a retry helps only if its code").inner_text()
         assert not page.get_by_role("button", name="Retry").get_attribute("class")
         page.get_by_role("button", name="Run again from charge, with new keys").click()
         page.get_by_role("dialog").get_by_text(warning).wait_for()

@@ -247,6 +247,19 @@ async def test_an_empty_queue_lacks_a_worker_only_if_it_has_published_functions(
     assert (await view(client, "head"))["head"]["unserved"] == 0
 
 
+async def test_queues_without_a_worker_are_counted_together_with_and_without_tasks(
+    client: AsyncClient,
+) -> None:
+    for name in ("shop", "bank"):
+        await client.create_queue(name)
+        await client.call(PublishFunctions(name, bytes(32), [Function(name, "sell")]))
+    await client.worker().claim(["mail"])
+    for name in ("bank", "unpublished"):
+        await client.submit(name)
+
+    assert (await view(client, "head"))["head"]["unserved"] == 3
+
+
 @pytest.mark.parametrize(
     ("error_type", "was_stopped"), [("taskq.RunStopped", True), ("TimeoutError", False)]
 )

@@ -170,6 +170,14 @@ def test_a_limited_key_previews_only_tasks_of_its_queues(node):
     assert [preview.reason for preview in previews] == ["", "not_found"]
 
 
+def test_a_limited_key_cannot_report_the_shutdown_timeout_of_another_keys_worker(node):
+    root = node.peer("root")
+    node.ask(root, commands.RegisterWorker(WORKER))
+    node.ask(node.peer("mail"), ReportShutdownTimeout(WORKER, 1))
+    (worker,) = node.ask(root, commands.ListWorkers()).workers
+    assert worker.shutdown_timeout_ms is None
+
+
 def test_a_limited_key_stops_only_its_own_workers(node):
     root, mail = node.peer("root"), node.peer("mail")
     for peer in (root, mail):

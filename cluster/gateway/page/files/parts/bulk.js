@@ -65,8 +65,6 @@ export const ACTIONS = {
     danger: true,
   },
 };
-// The action that a task in each state most likely needs.
-const LIKELY_ACTIONS = { dead: "redrive", retrying: "run_now", scheduled: "run_now" };
 // A question lists at most this many states.
 const LISTED_STATE_COUNT_MAX = 4;
 
@@ -167,8 +165,8 @@ export function rowButton(page, task) {
     const onclick = () => navigate(taskUrl(task.id, { signal }));
     return button({ "aria-label": `Send signal: ${taskName(task)}`, onclick }, "Send signal");
   }
-  const action = LIKELY_ACTIONS[task.state];
-  if (!action || task.suspended || !page.may("act")) return null;
+  const action = task.offer;
+  if (!action || !page.may("act")) return null;
   const { label } = ACTIONS[action];
   const onclick = () => confirmForTasks(page, action, [task]);
   return button({ "aria-label": `${label}: ${taskName(task)}`, onclick }, label);

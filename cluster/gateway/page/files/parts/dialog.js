@@ -37,8 +37,8 @@ const NEVER_ANSWERED = {
 //
 // `action` and the question's `prepare` receive an object with two functions. They may report their
 // progress with `report(text, done, total)`, and should return early once `isStopped()` is true.
-// For `action`, the object also has `typed`, the values of the fields that are not empty, and
-// `key`, the idempotency key to send.
+// For `action`, the object also has `typed`, the values of the fields that are not empty,
+// `key`, the idempotency key to send, and `ageMs`, the time since that key was first sent.
 export function openDialog({ prepare = null, ...question }, action, onDone) {
   new Dialog(question, action, onDone).open(prepare);
 }
@@ -46,15 +46,15 @@ export function openDialog({ prepare = null, ...question }, action, onDone) {
 // Draws the button for an action that is a single request.
 //
 // `subject` names the thing that it acts on. The typed values are added to `body`, after they have
-// passed through `select`. `success` is the message to show afterwards, or a function that
-// derives it from the response and the typed values.
+// passed through `select(typed, ageMs)`. `success` is the message to show afterwards, or a function
+// that derives it from the response and the typed values.
 export function actionButton(
   page,
   { action, body = {}, subject = "", question, select = (typed) => typed, success, key = action },
 ) {
   const label = `${question.yes} ${subject}`.trim();
-  const run = async ({ typed, key }) => {
-    const response = await sendAction(action, { ...body, ...select(typed), key });
+  const run = async ({ typed, key, ageMs }) => {
+    const response = await sendAction(action, { ...body, ...select(typed, ageMs), key });
     return typeof success === "function" ? success(response, typed) : success;
   };
   const onclick = () => page.confirm({ title: `${label}?`, ...question }, run);
@@ -65,6 +65,7 @@ class Dialog {
   #element = document.createElement("dialog");
   #onDone;
   #key = newIdempotencyKey();
+  #firstSentAt = 0;
   // The question, its action, and how far `prepare` and the action have come.
   #state;
   // What `prepare` and the action receive.
@@ -125,9 +126,12 @@ class Dialog {
 
   async #run(typed) {
     this.#update({ isRunning: true, hasFailed: false, status: "Working…" });
+    const now = Date.now();
+    if (!this.#state.isUnanswered) this.#firstSentAt = now;
+    const ageMs = Math.max(0, now - this.#firstSentAt);
     let result;
     try {
-      result = await this.#state.action({ ...this.#controls, typed, key: this.#key });
+      result = await this.#state.action({ ...this.#controls, typed, key: this.#key, ageMs });
     } catch (error) {
       this.#onFailure(error);
       return;

@@ -86,6 +86,7 @@ function retryDeadButton(page, task) {
   const step = task.redrive_from;
   let text = "It will be queued again, with its retry count reset.";
   if (page.data.workflow) text += " Steps that have completed do not run again.";
+  if (step) text += " Unless its code has changed, it will fail with the same error.";
   if (task.parent) text += CHILD_WARNING;
   const question = { title: "Retry this task?", text, yes: "Retry" };
   const retry = async () => {

@@ -230,9 +230,16 @@ function openLimitButton(page, { name }) {
 
 function closeLimitButton(page, { name }) {
   const fields = [numberField("pause", "Duration in seconds", 600, { min: 1 }), NOTE_FIELD];
+  // A repeated request asks only for the rest of the duration. A pause of 0 would open the limit.
+  const select = (typed, ageMs) => {
+    const pause = (typed.pause * 1000 - ageMs) / 1000;
+    if (pause <= 0) throw new Error("The duration has passed since the first request.");
+    return { ...typed, pause };
+  };
   return actionButton(page, {
     action: "close_limit",
     body: { name },
+    select,
     subject: own(name),
     question: { yes: "Close", text: "None of its tasks will start during this time.", fields },
     success: `${own(name)} is closed.`,

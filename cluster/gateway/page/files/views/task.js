@@ -62,7 +62,7 @@ function draw(page) {
   return [
     summary(task, redrives?.stop),
     redrives?.stop && warning("stop", own(redrives.stop)),
-    undoNotice(task, redrives?.stop),
+    undoNotice(task, redrives?.stop, page.data.refused.actions.redrive),
     redrives && redriveChoices(page, task, redrives),
     task.cancel_note && !task.why && warning("spared", own(task.cancel_note)),
     task.unread_signals > 0 && unreadSignalsWarning(task.unread_signals),
@@ -111,14 +111,15 @@ function warning(key, text) {
   return h("p", { key, class: "notice warn" }, text);
 }
 
-// Says which undos are pending or were dropped, or why a plain retry cannot help.
+// Says which undos are pending or were dropped, or why a plain retry is not enough.
 // If taskq has stopped the workflow, only the text `stop` says how to continue.
-function undoNotice(task, stop) {
+function undoNotice(task, stop, retryRefusal) {
   const isDead = task.state === "dead" && !stop;
   if (isDead && task.redrive_from) {
+    const outlook = retryRefusal ? "cannot help" : "helps only if its code has changed";
     return warning(
       "undos",
-      "The workflow has already acted on its failure, so a retry cannot help. " +
+      `The workflow has already acted on its failure, so a retry ${outlook}. ` +
         `Run it again from the step ${own(task.redrive_from)}. ${NEW_KEYS_WARNING}`,
     );
   }
