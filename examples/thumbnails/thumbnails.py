@@ -11,7 +11,7 @@ app = taskq.App(queue="thumbnails")
 
 
 # One retry: a disk that was full may have room again. What fails twice is kept as a dead letter,
-# and `taskq redrive` runs it again when the picture has been mended.
+# and `taskq dead redrive` runs it again when the picture has been mended.
 @app.task(run_timeout=60, max_retries=1, backoff=0.5)
 def make_thumbnail(picture: str, thumbnail: str, side: int) -> dict[str, int]:
     """Writes a picture again, at most `side` pixels wide and high; returns the new size.

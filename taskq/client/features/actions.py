@@ -209,8 +209,8 @@ async def redrive(
 
     Returns a list with one item per task, which is None on success and otherwise the error.
 
-    From feature level 7 on, a child is refused if its workflow has handled its failure, or has run
-    its undos. To redrive such a child anyway, pass its id to `actions.redrive`.
+    A child is refused if its workflow has run its undos or, from feature level 7 on, has handled
+    its failure. To redrive such a child anyway, pass its id to `actions.redrive`.
     """
     return await _for_each_dead(self, Action.REDRIVE, task_ids, timeout)
 
@@ -253,7 +253,8 @@ async def _message_of(send: Send, task: SkippedTask) -> str:
             view = await send(QueryStatus(task.task_id, with_result=False))
             if mark := mark_in(view.reason):
                 shown = UUID(bytes=task.task_id)
-                return f"task {shown} {mark.explanation}: `taskq redrive {shown}` runs it anyway"
+                advice = f"`taskq dead redrive {shown}` runs it anyway"
+                return f"task {shown} {mark.explanation}: {advice}"
     return task.message
 
 

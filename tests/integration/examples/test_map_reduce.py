@@ -60,7 +60,7 @@ def test_the_counts_are_the_same(example: Example) -> None:
         assert any(client.status(one.id).lease_expiries for one in tasks), "no run was killed"
 
         broken.write_text("import mended")
-        example.run(f"taskq redrive {graph}")
+        example.run(f"taskq dead redrive {graph}")
         assert json.loads(client.result(graph, timeout=30)) == wanted
         tasks = list(client.tasks(name="imports.imported_by"))
         assert Counter(one.state.name for one in tasks) == {"COMPLETED": len(files) + 2}

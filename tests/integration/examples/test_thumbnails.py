@@ -81,7 +81,7 @@ def test_each_picture_gets_its_thumbnail_and_broken_ones_say_why(example: Exampl
     with taskq.Client(example.url) as client:
         (mended,) = [task for task in client.dead(queue="thumbnails") if "truncated" in task.error]
         assert str(mended.id) in example.run(example.command("taskq dead list"))[0]
-        example.run(example.command("taskq redrive").replace("ID", str(mended.id)))
+        example.run(example.command("taskq dead redrive").replace("ID", str(mended.id)))
         client.result(mended.id, timeout=30)
     with Image.open(small / "cut.jpg") as image:
         assert image.size == (SIDE, 133)
