@@ -25,7 +25,7 @@ from types import GenericAlias
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from taskq.typed.columns import Columns
+from taskq.typed.columns import Columns, Unsuitable
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.lazy_text import json_default
 from taskq.typed.model_schemas import PydanticInput, struct_input
@@ -52,6 +52,19 @@ from taskq.typed.zones import with_all_zone_notes, with_zone_notes, with_zones
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
 # Common types that cannot contain a model.
 _SCALARS = frozenset({type(None), bool, int, float, str, date, datetime, Decimal, UUID})
+# The errors that a value can cause. Converting the values one by one raises them again, with their
+# place. Any other error may have come from a signal, as a soft timeout does, and must not be lost.
+_ERRORS_OF_VALUES = (
+    Mismatch,
+    Unsuitable,
+    ArithmeticError,
+    AttributeError,
+    LookupError,
+    NameError,
+    RecursionError,
+    TypeError,
+    ValueError,
+)
 # The attribute that tells whether pydantic has finished building a class.
 _COMPLETE = "__pydantic_complete__"
 # This lock is held while `_timeless_validator` temporarily modifies pydantic classes.
@@ -142,8 +155,10 @@ class _Model(ClassShape):
             ]
             if not sent.equals(Columns(self._load_all(_json_text(data)))):
                 return None
-        except Exception:  # noqa: BLE001 - `write` reports the error with its place
+        except _ERRORS_OF_VALUES:
             return None
+        except Exception as error:
+            raise unreadable(self.title, error) from error
         if self._traits.has_sets:
             data = list(map(sets_sorted, data, values, strict=True))
         if sent.has_unset:
@@ -165,7 +180,7 @@ class _Model(ClassShape):
             if current.get() is not None and (self._traits.generated or self._traits.is_timed):
                 return None  # The `Reading` has to see each value.
             rest = self._load_all(_json_text(data[1:]))
-        except Exception:  # noqa: BLE001 - `read` reports the error with its place
+        except _ERRORS_OF_VALUES:
             return None
         return [first, *map(self._with_notes, rest, data[1:], strict=True)]
 
@@ -327,7 +342,7 @@ class _Model(ClassShape):
         raise NotImplementedError
 
     def _load_all(self, text: str) -> list[Any]:
-        """Builds validated values from a JSON array. Raises the library's own errors."""
+        """Builds validated values from a JSON array. Invalid input raises a ValueError."""
         raise NotImplementedError
 
     @cached_property
@@ -372,7 +387,10 @@ class _Struct(_Model):
 
     def _load_all(self, text: str) -> list[Any]:
         list_annotation = GenericAlias(list, (self._annotation,))
-        values: list[Any] = self._msgspec.json.decode(text, type=list_annotation)
+        try:
+            values: list[Any] = self._msgspec.json.decode(text, type=list_annotation)
+        except self._msgspec.DecodeError as error:  # In older versions, it is no ValueError.
+            raise ValueError(error) from None
         return values
 
     @cached_property
@@ -613,17 +631,17 @@ def _can_omit_unset(value: object) -> bool:
     Only then can the unset fields be omitted. Other defaults must be sent, because they may vary,
     like today's date, or may distinguish the members of a union.
     """
-    set_fields = getattr(value, "model_fields_set", None)
     parts: Iterable[object]
-    if set_fields is not None:
+    # Containers come first, because some dicts look up or even create any attribute as a key.
+    if isinstance(value, dict):
+        parts = value.values()
+    elif isinstance(value, (list, tuple, set, frozenset)):
+        parts = value
+    elif (set_fields := getattr(value, "model_fields_set", None)) is not None:
         parts = vars(value).values()
         for name, part in vars(value).items():
             if part is not None and name not in set_fields:
                 return False
-    elif isinstance(value, dict):
-        parts = value.values()
-    elif isinstance(value, list | tuple | set | frozenset):
-        parts = value
     else:
         return True
     return all(_can_omit_unset(part) for part in parts if type(part) not in _SCALARS)

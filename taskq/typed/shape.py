@@ -102,7 +102,7 @@ class Shape:
     def write_all(self, values: list[Any]) -> list[Any] | None:
         """Returns what `write` gives for each value, if the shape can convert them all at once.
 
-        Otherwise it returns None. It never raises Mismatch, so errors always come from `write`.
+        Otherwise it returns None, also if a value is invalid. `write` then names that value.
         """
         return None
 

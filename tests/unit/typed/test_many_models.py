@@ -13,6 +13,7 @@ import msgspec
 import pydantic
 import pytest
 
+from taskq import SoftTimeout
 from taskq.functions.function import run
 from taskq.typed import containers, models
 from taskq.typed.shape import MANY
@@ -68,6 +69,15 @@ class Doubled(pydantic.BaseModel):
 class Alarm(msgspec.Struct):
     at: datetime
     repeats: int = 1
+
+
+class KeysAsAttributes(dict):
+    """A dict that creates a key for each unknown attribute, as some libraries for settings do."""
+
+    def __getattr__(self, name):
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return self.setdefault(name, {})
 
 
 def with_cache(value):
@@ -175,6 +185,50 @@ def test_an_invalid_member_is_named_when_many_are_read():
     payload = b'{"args": [[%b{"count": "x"}]]}' % (b'{"count": 0},' * MANY)
     ended = run(task.function, payload, {}, None, task.rules)
     assert f"value[{MANY}].count" in ended.error
+
+
+def test_an_invalid_struct_is_named_when_many_are_read():
+    task, _ = echo(list[Alarm])
+    payload = b'{"args": [[%b{"at": 1}]]}' % (b'{"at": "2030-01-01T00:00:00"},' * MANY)
+    ended = run(task.function, payload, {}, None, task.rules)
+    assert f"value[{MANY}]" in ended.error
+
+
+def test_a_soft_timeout_during_the_conversion_is_not_lost():
+    pending = []
+
+    class Interrupted(pydantic.BaseModel):
+        count: int
+
+        @pydantic.field_validator("count")
+        @classmethod
+        def interrupt_once(cls, count: int) -> int:
+            if pending:
+                raise pending.pop()
+            return count
+
+    task, _ = echo(list[Interrupted])
+    values = [Interrupted(count=1)] * MANY
+    payload = task.spec(values).payload
+
+    pending.append(SoftTimeout())
+    with pytest.raises(TypeError, match="SoftTimeout"):
+        task.spec(values)
+
+    pending.append(SoftTimeout())
+    ended = run(task.function, payload, {}, None, task.rules)
+    assert "SoftTimeout" in ended.error
+
+
+@pytest.mark.parametrize("count", [1, MANY])
+def test_a_dict_whose_attributes_are_its_keys_is_sent_unchanged(count):
+    class Job(pydantic.BaseModel):
+        settings: Any
+
+    settings = KeysAsAttributes(colour="red")
+    for arrived in travel(list[Job], [Job(settings=settings)] * count):
+        assert arrived[0].settings == {"colour": "red"}
+    assert settings == {"colour": "red"}
 
 
 def test_models_that_contain_themselves_are_refused():
