@@ -88,4 +88,5 @@ def test_on_the_page() -> None:
         "error": "KeyError",
         "error_details": [],
     }
-    assert attempt(RUN) == SHARED_RUN | {"started": NOON + 250, "ended": NOON + 1_000}
+    times = {"started": NOON + 250, "ended": NOON + 1_000}
+    assert attempt(RUN) == SHARED_RUN | times | {"was_stopped": False}

@@ -6,6 +6,7 @@ import json
 import logging
 import re
 import sys
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -43,6 +44,8 @@ def evil_status() -> Any:
 def test_answers(arguments: list[str], as_json: bool, fake: Any, taskq: Any) -> None:
     fake.answers |= {"status": evil_status(), "dead": [evil_status()], "tasks": [evil_status()]}
     fake.answers["workers"] = [dataclasses.replace(workers()[0], name=EVIL)]
+    if arguments == ["workers"]:  # It asks for the queues of its key.
+        fake.answers["call"] = SimpleNamespace(queues="")
     outcome = taskq(*arguments, *(["--json"] if as_json else []))
     assert outcome.exit_code == 0, outcome.output
     assert not STEERING.search(outcome.stdout)
