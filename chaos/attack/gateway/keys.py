@@ -136,13 +136,14 @@ async def small_role(scene: Scene, tries: Tries) -> None:
         asked += [rpc.send("Work", _BEGIN, scene.keys[one]) for one in ("viewer", "producer")]
         asked.append(http.send("GET", EVENTS, scene.keys["worker"]))
         asked.append(http.send("GET", DOCUMENT_PATH, scene.keys["worker"]))
-        asked.append(
-            http.send("POST", "/page/session", json={"key": scene.keys["worker"]}, headers=PAGE)
-        )
         login = await http.log_in(scene.keys["viewer"])
         for name, body in page_actions(QUEUE, str(uuid4()), str(uuid4())).items():
             asked.append(http.send("POST", f"/page/act/{name}", json=body, headers=login))
         expect(tries, await together(asked, 16), DENIED)
+        # The web UI asks a worker for another key.
+        worker_key = {"key": scene.keys["worker"]}
+        refused_login = await http.send("POST", "/page/session", json=worker_key, headers=PAGE)
+        expect(tries, [refused_login], NO_KEY)
 
 
 def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
