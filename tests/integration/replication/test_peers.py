@@ -925,6 +925,28 @@ async def test_a_certificate_for_another_name(make: Make, tmp_path: Path, name: 
     assert b.network.heard_from() == liar.network.heard_from() == set()
 
 
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_large_and_small_messages_arrive_in_order_over_tls(run: Any, tmp_path: Path) -> None:
+    authority = Authority(tmp_path, "ca")
+    messages = [os.urandom(size) for size in (0, 1_000_000, 1, 0, 16_384, 2_000_000, 7)]
+
+    async def exchange() -> list[bytes]:
+        a = await End("a", authority.trust("a")).start()
+        b = await End("b", authority.trust("b")).start()
+        try:
+            introduce(a, b)
+            await until_async(a.network.connected)
+            for message in messages:
+                assert a.network.send("b", message)
+            await until_async(lambda: len(b.messages) == len(messages))
+            return b.heard()
+        finally:
+            await a.network.stop()
+            await b.network.stop()
+
+    assert run(exchange()) == messages
+
+
 async def test_clients_without_a_certificate_are_disconnected(make: Make, tmp_path: Path) -> None:
     authority, other = Authority(tmp_path, "ca"), Authority(tmp_path, "other")
     a = await make("a", authority.trust("a"))
