@@ -1,15 +1,15 @@
 """Builds tables that fit the terminal, by hiding the least important columns if necessary.
 
-This module chooses the columns, and the Rich library divides the width among them. To "fold" a cell
-is to wrap its text onto further lines.
+To "fold" a cell is to wrap its text onto further lines.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
-from typing import TypeGuard
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import zip_longest
+from typing import NamedTuple, TypeGuard
 
-from rich import box
-from rich.cells import cell_len, chop_cells
-from rich.console import Console, ConsoleOptions
+from rich.cells import cell_len
+from rich.console import Console, ConsoleOptions, RenderResult
+from rich.measure import Measurement
 from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
@@ -19,16 +19,20 @@ from taskq.text.visible import visible, visible_line
 
 # A column is not folded to less than this width.
 FOLD_SIZE_MIN = 16
-# A table with more rows uses the faster `LongTable`. Rich needs about a second for this many rows.
-ROW_COUNT_MAX = 500
 # The number of spaces between two columns.
 _GAP_SIZE = 2
 # The total number of spaces at the left and right edges.
 _EDGE_SIZE = 2
-# The number of lines above the rows: the title, a blank line, the column names and a rule.
-_HEAD_COUNT = 4
 
 Cell = str | Text
+
+
+class _Column(NamedTuple):
+    name: str
+    cells: Sequence[Cell]
+    is_number: bool
+    # The column is never folded to less than this width.
+    min_width: int
 
 
 def table(
@@ -39,7 +43,7 @@ def table(
     numbers: Sequence[str] = (),
     keep: Sequence[str] = (),
     spare: Sequence[str] = (),
-) -> Table | LongTable:
+) -> Listing:
     """Returns a table that fits the width of the terminal if possible.
 
     - `numbers`: columns that are right-aligned and never folded.
@@ -49,46 +53,15 @@ def table(
       lists the hidden columns. Empty columns are hidden first.
     """
     cells = [[_cell(value) for value in row] for row in rows]
-    is_long = len(cells) > ROW_COUNT_MAX
-    no_fold = {*numbers, *keep}
-    min_widths = [
-        _minimum_width(name, [row[index] for row in cells], name in no_fold)
-        for index, name in enumerate(columns)
-    ]
+    candidates = []
+    for index, name in enumerate(columns):
+        column = [row[index] for row in cells]
+        min_width = _minimum_width(name, column, no_fold=name in numbers or name in keep)
+        candidates.append(_Column(name, column, name in numbers, min_width))
     width = console().width
-    chosen, hidden = _choose_columns(columns, cells, min_widths, spare, width)
-    rich_table = Table(
-        title=title,
-        title_justify="left",
-        title_style="bold",
-        box=box.SIMPLE_HEAD,
-        pad_edge=False,
-        padding=(0, 1, 0, 0),
-        caption_justify="left",
-        caption_style="dim",
-    )
-    if hidden:
-        rich_table.caption = Text(f" Hidden columns: {', '.join(hidden)}.")
-    for index in chosen:
-        name = columns[index]
-        rich_table.add_column(
-            name,
-            justify="right" if name in numbers else "left",
-            no_wrap=name in no_fold,
-            min_width=min_widths[index],
-            overflow="fold",
-        )
-    shown = [[row[index] for index in chosen] for row in cells]
-    if is_long:
-        names = [columns[index] for index in chosen]
-        fixed_indexes = {index for index, name in enumerate(names) if name in no_fold}
-        return LongTable(rich_table, shown, _column_widths(shown, rich_table, fixed_indexes, width))
-    for row in shown:
-        rich_table.add_row(*map(_text, row))
-    needed = _total_width([min_widths[index] for index in chosen])
-    if needed > width:
-        rich_table.width = needed  # Exceed the terminal's width rather than squeeze the columns.
-    return rich_table
+    chosen, hidden = _choose_columns(candidates, spare, width)
+    caption = f" Hidden columns: {', '.join(hidden)}." if hidden else ""
+    return Listing(title, chosen, _column_widths(chosen, width), caption)
 
 
 def pairs(title: str, rows: Iterable[tuple[str, object]]) -> Table:
@@ -110,7 +83,7 @@ def pairs(title: str, rows: Iterable[tuple[str, object]]) -> Table:
     return rich_table
 
 
-def side_by_side(*tables: Table | LongTable) -> Table:
+def side_by_side(*tables: Table | Listing) -> Table:
     """Returns a grid that places narrow tables next to each other."""
     grid = Table.grid(padding=(0, 6, 0, 0))
     grid.add_row(*tables)
@@ -130,23 +103,12 @@ def _text(value: object) -> Text:
     return value if isinstance(value, Text) else Text(visible(str(value)))
 
 
-def _column_widths(
-    rows: Sequence[Sequence[Cell]], rich_table: Table, no_fold: Container[int], width: int
-) -> list[int]:
-    """Returns the column widths of a long table.
-
-    The widest foldable column is narrowed repeatedly until the table fits into `width`.
-    """
-    cells_by_column = zip(*rows, strict=True)
-    sizes = [
-        max(column.min_width or 0, _column_size(cells))
-        for column, cells in zip(rich_table.columns, cells_by_column, strict=True)
-    ]
+def _column_widths(columns: Sequence[_Column], width: int) -> list[int]:
+    """Narrows the widest foldable column repeatedly, until the table fits into `width`."""
+    sizes = [max(column.min_width, min(_column_size(column.cells), width)) for column in columns]
     while _total_width(sizes) > width:
         foldable = [
-            index
-            for index, column in enumerate(rich_table.columns)
-            if index not in no_fold and sizes[index] > (column.min_width or 0)
+            index for index, column in enumerate(columns) if sizes[index] > column.min_width
         ]
         if not foldable:
             break
@@ -168,32 +130,28 @@ def _total_width(widths: Sequence[int]) -> int:
 
 
 def _choose_columns(
-    columns: Sequence[str],
-    cells: Sequence[Sequence[Cell]],
-    min_widths: Sequence[int],
-    spare: Sequence[str],
-    width: int,
-) -> tuple[list[int], list[str]]:
-    """Returns the indexes of the columns to show, and the names of hidden non-empty columns."""
+    columns: Sequence[_Column], spare: Sequence[str], width: int
+) -> tuple[list[_Column], list[str]]:
+    """Returns the columns to show, and the names of the hidden columns that are not empty."""
+    names = [column.name for column in columns]
     indexes = list(range(len(columns)))
-    empty = [index for index in indexes if not _column_size([row[index] for row in cells])]
-    droppable = [*empty, *(columns.index(name) for name in spare)]
-    for index in droppable:
-        needed_width = _total_width([min_widths[kept] for kept in indexes])
+    empty = [index for index in indexes if not _column_size(columns[index].cells)]
+    for index in [*empty, *map(names.index, spare)]:
+        needed_width = _total_width([columns[kept].min_width for kept in indexes])
         if needed_width <= width or len(indexes) == 1:
             break
-        if index in indexes:  # An empty spare column is in `droppable` twice.
+        if index in indexes:  # A spare column may be empty, and then comes twice.
             indexes.remove(index)
     hidden = [
-        name for index, name in enumerate(columns) if index not in indexes and index not in empty
+        name for index, name in enumerate(names) if index not in indexes and index not in empty
     ]
-    return indexes, hidden
+    return [columns[index] for index in indexes], hidden
 
 
 def _size_of(cell: Cell) -> int:
-    """Returns the display width of a cell."""
+    """Returns the display width of a cell. Only a `Text` can have several lines."""
     if isinstance(cell, Text):
-        return cell.cell_len
+        return max(map(cell_len, cell.plain.split("\n")))
     return len(cell) if cell.isascii() else cell_len(cell)
 
 
@@ -209,44 +167,47 @@ def _are_plain(cells: Sequence[Cell]) -> TypeGuard[Sequence[str]]:
     return cell_types <= {str} and "".join(cells).isascii()  # type: ignore[arg-type]
 
 
-class LongTable:
-    """Draws the rows of a long table directly, because Rich needs 100 µs per cell.
+class Listing:
+    """A table whose columns have the widths `sizes`, for Rich to print.
 
-    `table` has the columns but no rows. Rich still draws its title and header, so that long and
-    short tables look alike. `sizes` contains the column widths. A cell that is wider than its
-    column continues on the next line.
+    It lays out its own rows, because Rich's `Table` needs 100 µs for each cell.
     """
 
-    def __init__(self, table: Table, rows: Sequence[Sequence[Cell]], sizes: Sequence[int]) -> None:
-        self._table = table
-        self._rows = rows
+    def __init__(
+        self, title: str, columns: Sequence[_Column], sizes: Sequence[int], caption: str
+    ) -> None:
+        self._title = title
+        self._columns = columns
         self._sizes = sizes
-        for column, size in zip(table.columns, sizes, strict=True):
-            column.width = size
-        # Rich draws this placeholder row, which `__rich_console__` replaces with the real rows.
-        table.add_row(*[""] * len(sizes))
-        # n columns have n - 1 gaps of two spaces, and two edges of one space: 2n spaces in all.
-        table.width = sum(sizes) + 2 * len(sizes)
+        self._caption = caption
+        self._width = _total_width(sizes)
 
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[Segment]:
-        wide = options.update(width=max(options.max_width, self._table.width or 0))
-        lines = console.render_lines(self._table, wide, pad=False)
-        yield from _joined(lines[:_HEAD_COUNT])
-        fast_path_text = self._simple_lines()
-        if fast_path_text:
-            yield Segment(fast_path_text)  # This text contains all rows.
-        remaining_rows = () if fast_path_text else self._rows
-        plain: list[str] = []  # Consecutive unstyled pieces, which are merged into one segment.
-        for row in remaining_rows:
-            for piece in self._row_pieces(row):
-                if isinstance(piece, str):
-                    plain.append(piece)
-                else:
-                    yield Segment("".join(plain))
-                    yield Segment(piece.plain, console.get_style(piece.style))
-                    plain.clear()
-        yield Segment("".join(plain))
-        yield from _joined(lines[_HEAD_COUNT + 1 :])  # Everything below the placeholder row.
+    def __rich_measure__(self, console: Console, options: ConsoleOptions) -> Measurement:
+        return Measurement(self._width, self._width)
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        blank_line = Segment(" " * self._width + "\n")
+        rule = ("-" if options.ascii_only else "─") * (self._width - _EDGE_SIZE)
+        names = [Text(column.name, style="bold") for column in self._columns]
+        yield from self._paragraph(console, Text(self._title, style="bold"))
+        yield blank_line
+        yield from _segments(console, self._row(console, names))
+        yield Segment(f" {rule} \n")
+        if text := self._simple_lines():
+            yield Segment(text)
+        else:
+            rows = zip(*(column.cells for column in self._columns), strict=True)
+            yield from _segments(
+                console, (part for row in rows for part in self._row(console, row))
+            )
+        yield blank_line
+        yield from self._paragraph(console, Text(self._caption, style="dim"))
+
+    def _paragraph(self, console: Console, text: Text) -> Iterator[Segment]:
+        """Yields the lines of the title or the caption, unless it is empty."""
+        if text:
+            for line in text.wrap(console, self._width, justify="left"):
+                yield from _segments(console, [line, "\n"])
 
     def _simple_lines(self) -> str:
         """Returns all rows as one string, which is the fast path.
@@ -254,43 +215,47 @@ class LongTable:
         Returns an empty string if any cell is styled, is not ASCII, or does not fit its column.
         """
         padded = []
-        cells_by_column = zip(*self._rows, strict=True)
-        for column, size, cells in zip(
-            self._table.columns, self._sizes, cells_by_column, strict=True
-        ):
-            if not _are_plain(cells) or max(map(len, cells)) > size:
+        for column, size in zip(self._columns, self._sizes, strict=True):
+            cells = column.cells
+            if not _are_plain(cells) or _column_size(cells) > size:
                 return ""
-            pad = str.rjust if column.justify == "right" else str.ljust
+            pad = str.rjust if column.is_number else str.ljust
             padded.append([pad(cell, size) for cell in cells])
         return "".join([f" {'  '.join(row)} \n" for row in zip(*padded, strict=True)])
 
-    def _row_pieces(self, row: Sequence[Cell]) -> Iterator[Cell]:
-        """Yields the cells of a row and the spaces between them, over as many lines as needed."""
-        overflow = [""] * len(row)  # The text of each cell that must continue on the next line.
-        gap = " "  # The spaces to write before the next cell.
-        for index, cell in enumerate(row):
-            size = self._sizes[index]
-            length = _size_of(cell)
-            if length > size:
-                cell, *remainder = chop_cells(str(cell), size)
-                overflow[index] = "".join(remainder)
-                length = _size_of(cell)
-            blanks = " " * (size - length)
-            yield gap
-            if self._table.columns[index].justify == "right":
-                yield blanks
-                blanks = ""
-            if isinstance(cell, str) or cell.style:
+    def _row(self, console: Console, row: Sequence[Cell]) -> Iterator[Cell]:
+        """Yields the cells of a row and the spaces around them, over as many lines as needed."""
+        folded = [_lines_of(console, *pair) for pair in zip(row, self._sizes, strict=True)]
+        for line in zip_longest(*folded, fillvalue=""):
+            for cell, column, size in zip(line, self._columns, self._sizes, strict=True):
+                blanks = " " * (size - _size_of(cell))
+                yield f" {blanks}" if column.is_number else " "
                 yield cell
+                yield " " if column.is_number else f"{blanks} "
+            yield "\n"
+
+
+def _lines_of(console: Console, cell: Cell, size: int) -> Iterable[Cell]:
+    """Folds a cell to the width `size`, between its words if possible."""
+    has_lines = isinstance(cell, Text) and "\n" in cell
+    if _size_of(cell) <= size and not has_lines:
+        return (cell,)
+    return _text(cell).wrap(console, size, overflow="fold")
+
+
+def _segments(console: Console, parts: Iterable[Cell]) -> Iterator[Segment]:
+    """Converts texts to segments. Consecutive texts without a style share one, which is faster."""
+    plain: list[str] = []
+    for part in parts:
+        if isinstance(part, str):
+            plain.append(part)
+        elif part.style or part.spans:
+            yield Segment("".join(plain))
+            plain.clear()
+            if part.spans:
+                yield from part.render(console)
             else:
-                yield cell.plain  # The caller can merge plain strings.
-            gap = blanks + "  "  # A left-aligned cell's padding, then the gap between columns.
-        yield gap[:-1] + "\n"  # The right edge has one space instead of two.
-        if any(overflow):
-            yield from self._row_pieces(overflow)
-
-
-def _joined(lines: Sequence[Sequence[Segment]]) -> Iterator[Segment]:
-    for line in lines:
-        yield from line
-        yield Segment.line()
+                yield Segment(part.plain, console.get_style(part.style))
+        else:
+            plain.append(part.plain)
+    yield Segment("".join(plain))

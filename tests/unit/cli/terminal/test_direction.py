@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskq.cli.terminal.output import show
-from taskq.cli.terminal.table import ROW_COUNT_MAX, table
+from taskq.cli.terminal.table import table
 from taskq.errors import ErrorCode, NotFound
 from taskq.text.visible import visible
 from taskq.worker.logs.lines import TextLines
@@ -45,12 +45,11 @@ def test_neighbours_stay_outside_of_a_phrase() -> None:
     assert visible(text) == text
 
 
-@pytest.mark.parametrize("count", [2, ROW_COUNT_MAX + 1])
 @pytest.mark.parametrize("width", [44, 160])
-def test_tables(count: int, width: int, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
+def test_tables(width: int, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
     monkeypatch.setenv("COLUMNS", str(width))
     names = [f"{HEBREW} " * 4, TURNING, "任务任务", "e\u0301e\u0301", "a\tb\nc", "plain"]
-    rows = [(name, ARABIC, 7) for name in names] + [("x", "y", 7)] * count
+    rows = [(name, ARABIC, 7) for name in names] + [("x", "y", 7)]
     show(table("Names", ("name", "error", "n"), rows, numbers=("n",)))
     text = capsys.readouterr().out
     assert_contained(text)

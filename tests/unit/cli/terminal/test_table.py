@@ -1,9 +1,12 @@
 """Tables at several widths: what is left out, what is folded, and what never is."""
 
+import io
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+from rich.console import Console
+from rich.text import Text
 
 from taskq.cli.queues.queues import queue_rows
 from taskq.cli.terminal.output import show
@@ -83,3 +86,38 @@ def test_names_of_queues_and_workers_are_there_at_any_width(width: int, drawn: D
         assert max(map(len, lines)) <= width
         found = {line.split()[0] for line in lines if line}
         assert set(names) <= found
+
+
+def test_columns_are_aligned_by_their_width_on_the_screen(drawn: Draw) -> None:
+    rows = [("日本", Text("dead", style="red"), "1,200"), ("[red]", "ready", 0)]
+    lines = drawn(lambda: table("Queues", ("queue", "state", "n"), rows, numbers=("n",)), 80)
+    assert lines == [
+        "Queues",
+        "",
+        " queue  state      n",
+        " ───────────────────",
+        " 日本   dead   1,200",
+        " [red]  ready      0",
+        "",
+    ]
+
+
+@pytest.mark.parametrize("cell", ["connection was refused", Text("connection was\nrefused")])
+def test_a_cell_is_folded_between_its_words(cell: str | Text, drawn: Draw) -> None:
+    lines = drawn(lambda: table("Errors", ("error", "n"), [(cell, 7)], numbers=("n",)), 23)
+    assert [line.split() for line in lines[4:6]] == [["connection", "was", "7"], ["refused"]]
+
+
+@pytest.mark.parametrize("cell", [Text("dead", style="red"), Text.assemble("1 ", ("dead", "red"))])
+def test_a_cell_keeps_its_colour(cell: Text) -> None:
+    file = io.StringIO()
+    screen = Console(file=file, force_terminal=True, color_system="standard", no_color=False)
+    screen.print(table("Tasks", ("state",), [(cell,)]))
+    assert "\x1b[31mdead\x1b[0m" in file.getvalue()
+
+
+def test_a_table_can_be_printed_on_an_ascii_terminal() -> None:
+    file = io.TextIOWrapper(io.BytesIO(), encoding="ascii")
+    Console(file=file).print(table("Tasks", ("state",), [("dead",)]))
+    file.seek(0)
+    assert file.read().split() == ["Tasks", "state", "-----", "dead"]
