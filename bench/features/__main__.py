@@ -24,6 +24,9 @@ _PROGRAM = Path(__file__).with_name("program.py")
 _COUNTS = {
     "search": 20_000,
     "listing": 20_000,
+    "table": 300,
+    "cancel": 1_000,
+    "results": 2_000,
     "models": 3_000,
     "zoned-models": 3_000,
     "nested-models": 3_000,
@@ -40,7 +43,7 @@ _COUNTS = {
 def main(
     *, only: tuple[str, ...], against: str | None, rounds: int, scale: float, keep: bool
 ) -> None:
-    """Measure a text search, a listing, models as an argument, and a Django transaction."""
+    """Measure searches, listings, cancellations, results, models and a Django transaction."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the nodes on SIGTERM, too.
     counts = {load: round(count * scale) for load, count in _COUNTS.items()}
     chosen = [load for load in counts if not only or load in only]
@@ -51,7 +54,7 @@ def main(
             cluster = stack.enter_context(cluster_of(tree, count=1))
             (node,) = cluster.brokers.values()
             versions[name] = partial(_run, tree, home, cluster.url, node.pid)
-            if "search" in chosen or "listing" in chosen:
+            if {"search", "listing", "table"}.intersection(chosen):
                 versions[name]("fill", counts["search"])
         loads = {}
         for load in chosen:

@@ -1,8 +1,9 @@
 """One turn of a load: `python program.py LOAD COUNT URL NODE_PID`. It prints its figures as JSON.
 
-It uses only documented names, so that it also runs on earlier versions of taskq.
+It uses only names that 0.6.0 has too, so that it also runs on earlier versions of taskq.
 """
 
+import io
 import json
 import resource
 import subprocess
@@ -10,6 +11,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import redirect_stdout
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 from pathlib import Path
@@ -18,6 +20,7 @@ from zoneinfo import ZoneInfo
 import pydantic
 
 import taskq
+from taskq.cli.main import run
 from taskq.client.worker_session import completed
 
 # The queue with the tasks that are searched and listed.
@@ -49,7 +52,7 @@ class Cart(pydantic.BaseModel):
 
 
 def charge(order_id: int, customer: str) -> None:
-    """The function of the Django task. It never runs."""
+    """The function of the submitted tasks. It never runs."""
 
 
 class Program:
@@ -90,6 +93,39 @@ class Program:
         start = self._least(partial(list_tasks, 1))
         whole = self._measure(partial(list_tasks, count))
         return {name: whole[name] - start[name] for name in whole}
+
+    def table(self, count: int) -> Figures:
+        return self._least(partial(self._command, "tasks", "--queue", QUEUE, "--limit", str(count)))
+
+    def cancel(self, count: int) -> Figures:
+        with taskq.Client(self._url) as client:
+
+            def cancel_new(count: int) -> Figures:
+                handles = client.submit_many([{"queue": "cancelled"}] * count)
+                task_ids = [str(handle.id) for handle in handles]
+                figures = self._measure(partial(self._command, "cancel", *task_ids))
+                client.actions.delete(task_ids)
+                return figures
+
+            cancel_new(1)  # This loads the command's modules.
+            return cancel_new(count)
+
+    def results(self, count: int) -> Figures:
+        with taskq.App(self._url, queue="results") as app:
+            charge_task = app.task(charge)
+            handles = app.submit_many(charge_task.spec(order, "Ann Lee") for order in range(count))
+            worker = app.client.worker()
+            while tasks := worker.claim(["results"], max_tasks=100):
+                worker.complete_many([completed(task, b"null") for task in tasks])
+            figures = self._least(lambda: [handle.result() for handle in handles])
+            app.client.actions.delete(queue="results")
+            return figures
+
+    def _command(self, *words: str) -> None:
+        """Runs `taskq` in this process, because the start of a new one would hide a short load."""
+        with redirect_stdout(io.StringIO()):
+            exit_code = run([*words, "--url", self._url])
+        assert exit_code == 0
 
     def models(self, count: int) -> Figures:
         return self._argument(Line, _lines(count, UTC))

@@ -9,6 +9,9 @@ from bench.report.markdown import Row
 _TITLES = {
     "search": "a text search among {:,} tasks",
     "listing": "`taskq tasks --json` for {:,} tasks, without the command's start",
+    "table": "`taskq tasks` as a table of {:,} tasks, without the command's start",
+    "cancel": "`taskq cancel` with {:,} ids, without the command's start",
+    "results": "reading the results of {:,} completed tasks from `app.submit_many`",
     "models": "encoding an argument of {:,} pydantic models",
     "zoned-models": "encoding {:,} models whose datetimes have a named zone",
     "nested-models": "encoding {:,} nested models with unset fields",
