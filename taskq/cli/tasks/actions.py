@@ -11,7 +11,7 @@ from uuid import UUID
 import click
 
 from taskq.cli.command import Command, for_each, pass_client
-from taskq.cli.tasks import deferred, undos, verbs
+from taskq.cli.tasks import cancelling, deferred, undos, verbs
 from taskq.cli.tasks.filters import filter_flags
 from taskq.cli.tasks.outcome import Outcome
 from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_ids
@@ -19,6 +19,7 @@ from taskq.cli.tasks.verbs import Rewind, Selection
 from taskq.cli.terminal.output import print_json, print_text
 from taskq.cli.terminal.progress import working
 from taskq.client import Client
+from taskq.client.views import CancelStatus
 from taskq.results import TaskState
 
 _EPILOG = (
@@ -121,7 +122,7 @@ def cancel_command(
 def _cancel_by_id(
     client: Client, task_ids: Sequence[UUID], *, force: bool, as_json: bool
 ) -> NoReturn:
-    """Cancels the tasks one by one, prints the effect on each task and its undos, and exits.
+    """Cancels the tasks, prints the effect on each task and its undos, and exits.
 
     Unlike a verb, this reports each task's state and supports `force`. It needs no admin key.
     """
@@ -133,14 +134,19 @@ def _cancel_by_id(
     at_risk: undos.UndoNames = {}  # The undos that a forced cancellation will drop.
     if force:
         at_risk = undos.pending_undos(undos.with_descendants(client, initial_statuses))
+    replies: dict[UUID, cancelling.Reply] = {}
     with working(verbs.CANCEL.done, len(task_ids)) as work:
+        for batch in cancelling.cancel_all(client, task_ids, force=force):
+            replies |= batch
+            work.update(work.done + sum(type(reply) is CancelStatus for reply in batch.values()))
 
-        def cancel(task_id: UUID) -> dict[str, Any]:
-            reply = client.cancel(task_id, force=force)
-            work.update(work.done + 1)
-            return {"id": task_id, "state": reply.state.name.lower(), "requested": reply.requested}
+    def answer_for(task_id: UUID) -> dict[str, Any]:
+        reply = replies[task_id]
+        if not isinstance(reply, CancelStatus):
+            raise reply
+        return {"id": task_id, "state": reply.state.name.lower(), "requested": reply.requested}
 
-        answers, errors, code = for_each(task_ids, cancel)
+    answers, errors, code = for_each(task_ids, answer_for)
     dropped = {task_id: names for task_id, names in at_risk.items() if task_id not in errors}
     may_be_deferred = []
     for answer in answers:
