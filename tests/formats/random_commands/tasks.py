@@ -1,7 +1,7 @@
 """Random commands for tasks, queues and workers."""
 
 from taskq import commands
-from taskq.messages import actions, flow
+from taskq.messages import flow
 from tests.formats.random_commands.options import plain_task, submit_terms
 from tests.formats.random_commands.scene import LIMITS, QUEUES, TASK_NAMES, UNKNOWN_RUN, WORKERS
 
@@ -147,7 +147,9 @@ def manage_worker(scene):
             deploy_error=scene.pick("", "ImportError: cart"),
         )
     if scene.level >= 7 and scene.chance(0.1):
-        return actions.ReportShutdownTimeout(worker_id, scene.pick(0, 60_000))
+        from taskq.messages.actions import ReportShutdownTimeout  # Releases lack it.
+
+        return ReportShutdownTimeout(worker_id, scene.pick(0, 60_000))
     heartbeat = commands.Heartbeat(
         worker_id,
         tokens=[token for _, token in scene.runs[-10:]],
