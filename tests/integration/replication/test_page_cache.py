@@ -52,7 +52,7 @@ async def test_a_leader_drops_nothing(tmp_path: Path, uncached: list[Path]) -> N
         for number in range(4):
             await client.submit(number, LARGE_COMMAND_SIZE)
             await written(replica)
-    assert list(tmp_path.glob(f"state/*{VOLUME_SUFFIX}"))
+    assert any(name.endswith(VOLUME_SUFFIX) for name in os.listdir(tmp_path / "state"))
     assert uncached == []
 
 
