@@ -198,8 +198,8 @@ def test_handles_call_the_result_of_a_subclass_or_a_mock(client, node):
 
 async def test_awaited_handles_call_the_result_of_a_subclass(node):
     class Own(taskq.AsyncClient):
-        async def result(self, task_id, *, timeout=None):
-            return b"own " + await super().result(task_id, timeout=timeout)
+        async def result(self, task_id, **options):
+            return b"own " + await super().result(task_id, **options)
 
     async with Own(node.url) as client:
         for handle in complete(node, await in_batch(client, 8)):
