@@ -476,7 +476,7 @@ _Names = Annotated[list[str], ListOf(Text(200), FAILURE_WORKERS_SHOWN)]
 class MessageCount(NamedTuple):
     """One of the error messages in a group of failures."""
 
-    message: Annotated[Words, "the message, with `#` for numbers and ids"]
+    message: Annotated[Words, "the message as it was written, without the type and the place"]
     tasks: Annotated[Count, "how many of the group's tasks have it"]
 
 

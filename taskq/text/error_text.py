@@ -322,18 +322,25 @@ def split_error(line: str) -> tuple[str, str]:
 
     Numbers and ids in the message are replaced with `#`.
     """
-    error_type = ""
-    message = line
+    error_type, message = _split_type(line)
+    return error_type, message_pattern(message)
+
+
+def _split_type(line: str) -> tuple[str, str]:
     match = _TYPE.match(line)
-    if match:
-        error_type = match[1] or match[2]
-        message = line[match.end() :]
-    return error_type, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
+    if match is None:
+        return "", line
+    return match[1] or match[2], line[match.end() :]
+
+
+def message_pattern(message: str) -> str:
+    """Returns the start of a message, with `#` in place of its numbers and ids."""
+    return _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
 
 
 def bare_message(line: str) -> str:
-    """Returns the message in a summary like `split_error`, but without the place."""
-    return split_error(split_location(line)[0])[1]
+    """Returns the message in a summary as it was written, without the type and the place."""
+    return _split_type(split_location(line)[0])[1]
 
 
 def summary(error: str) -> str:

@@ -7,7 +7,7 @@ groups of several pages. A failure's place is the line of code that raised the e
 from collections import Counter, defaultdict
 
 from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, MessageCount, TaskState
-from taskq.text.error_text import ErrorCause, bare_message, exact_message
+from taskq.text.error_text import ErrorCause, bare_message, exact_message, message_pattern
 
 
 def group_of_one(
@@ -81,18 +81,19 @@ class FailureGroups:
         at another place, it is replaced with a pattern that names the group's place, or its lack.
         """
         # A node of 0.6.0 reports no `messages`, so the group's own message stands for them.
-        messages_of = {
-            key: self._messages[key] or [group.message] for key, group in self._groups.items()
+        patterns_of = {
+            key: set(map(message_pattern, self._messages[key])) or {group.message}
+            for key, group in self._groups.items()
         }
         place_counts = Counter(
-            (name, error, message)
-            for (name, error, _), messages in messages_of.items()
-            for message in messages
+            (name, error, pattern)
+            for (name, error, _), patterns in patterns_of.items()
+            for pattern in patterns
         )
         groups = []
         for key, group in self._groups.items():
             name, error, key_message = key
-            is_ambiguous = any(place_counts[name, error, text] > 1 for text in messages_of[key])
+            is_ambiguous = any(place_counts[name, error, text] > 1 for text in patterns_of[key])
             groups.append(
                 group._replace(
                     message=key_message if is_ambiguous else group.message,

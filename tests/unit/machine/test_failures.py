@@ -146,18 +146,31 @@ def test_one_place_is_one_group_and_its_fields_select_it(error: str, level: int)
 def test_each_line_of_a_function_is_a_group_whose_fields_select_only_its_tasks(error: str) -> None:
     desk = Desk()
     next_line = error.replace("line 3", "line 4").replace(":12:", ":13:")
-    texts = [error.format(text) for text in ("no card 1", "no card 2", "no address")]
+    texts = [error.format(text) for text in ("no card 1", "no card 2", "no card 2", "no address")]
     for text in [*texts, next_line.format("no address")]:
         desk.submit(max_retries=0)
         desk.fail(*desk.claim(), text)
 
     first, second = added_up(desk.machine.ask(commands.ListFailures(after=b"d")).groups)
 
-    assert first.messages == (("no card #", 2), ("no address", 1))
+    assert first.messages[0] == ("no card 2", 2)
+    assert dict(first.messages[1:]) == {"no card 1": 1, "no address": 1}
     assert second.messages == (("no address", 1),)
     for group in first, second:
         selected = desk.machine.ask(CountTasks(error=group.error, message=group.message))
         assert selected.matched == group.dead
+
+
+def test_lines_whose_messages_differ_only_in_numbers_get_different_filters() -> None:
+    desk = Desk()
+    for line, status in (3, 410), (4, 503):
+        desk.submit(max_retries=0)
+        desk.fail(*desk.claim(), f"E: status {status} (shop.py, line {line}, in mail)")
+
+    groups = added_up(desk.machine.ask(commands.ListFailures(after=b"d")).groups)
+
+    queries = [CountTasks(error=group.error, message=group.message) for group in groups]
+    assert [desk.machine.ask(query).matched for query in queries] == [1, 1]
 
 
 def test_a_group_without_a_stack_selects_no_task_with_one() -> None:

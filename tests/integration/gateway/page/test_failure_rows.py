@@ -69,7 +69,7 @@ def test_delete_keeps_the_tasks_of_another_line_in_the_function(
 def test_the_confirmation_lists_the_messages_of_the_tasks_that_it_deletes(
     browser: Browser, node: Node
 ) -> None:
-    fail(node.client, "texts", ["the bank is down", "no <b>name</b>", "no card 1", "no card 2"])
+    fail(node.client, "texts", ["the bank is down", "no <b>name</b>", "no card 1", "no card 1"])
 
     with looking(browser, f"{node.failures_url}?queue=texts") as page:
         page.get_by_text("The messages differ").wait_for()
@@ -81,7 +81,23 @@ def test_the_confirmation_lists_the_messages_of_the_tasks_that_it_deletes(
         confirm(page, "Delete")
 
     assert frequent.startswith("2 tasks")
-    assert "no card #" in frequent
+    assert "no card 1" in frequent
     assert rare.startswith("1 task")
     assert "no <b>name</b>" in rare
     assert dead_problems(node.client, "texts") == {"the bank is down": 1, "no time": 1}
+
+
+def test_messages_that_differ_only_in_a_number_are_told_apart(browser: Browser, node: Node) -> None:
+    fail(node.client, "numbers", ["HTTP Error 503"] * 4 + ["HTTP Error 410"])
+
+    with looking(browser, f"{node.failures_url}?queue=numbers") as page:
+        page.get_by_text("The messages differ").wait_for()
+        page.get_by_role("button", name="Delete: RuntimeError: HTTP").click()
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_text("Five dead tasks").wait_for()
+        notes = dialog.get_by_role("listitem").all_inner_texts()
+
+    assert notes == [
+        "4 tasks failed with “HTTP Error 503”.",
+        "1 task failed with “HTTP Error 410”.",
+    ]

@@ -84,14 +84,14 @@ def test_equal_errors_are_counted(broker: Broker, client: Client, taskq: Any) ->
 
 
 def test_a_group_lists_its_different_messages(client: Client, taskq: Any) -> None:
-    rare_messages = [f"no {letter}" for letter in "ghijklmnopq"]
-    for message in [*rare_messages, "no card 1", "no card 2"]:
+    rare_messages = ["killed", *(f"exit status {status}" for status in range(10))]
+    for message in [*rare_messages, "exit status 137", "exit status 137"]:
         dead(client, f"OSError: {message} (shop.py, line 3, in send)")
     dead(client, "OSError: no paper (shop.py, line 8, in send)")
 
     varied, uniform = taskq("dead", "list", "--group").stdout.strip().split("\n\n")
 
-    assert "2 tasks: no card #" in varied
+    assert "2 tasks: exit status 137" in varied
     assert "2 tasks: 2 other messages" in varied
     assert "--message '* (shop.py, line 3, in send)'" in varied
     assert "differ" not in uniform
