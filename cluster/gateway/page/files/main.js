@@ -16,7 +16,7 @@ import { h, own, patch, plainText } from "./parts/dom.js";
 import { ageMark, ageNotice, isCurrent, isCutOff, LastSeen } from "./parts/freshness.js";
 import { extendCurves, headline, queuesNeedingAttention } from "./parts/headline.js";
 import { endLogin, loginForm, refusalMessage } from "./parts/login.js";
-import { button, emptyNote } from "./parts/pieces.js";
+import { button, emptyNote, restrictionText } from "./parts/pieces.js";
 import { changePlace } from "./parts/place.js";
 import { clusterView } from "./views/cluster.js";
 import { failuresView } from "./views/failures.js";
@@ -383,7 +383,13 @@ function messageBox() {
 
 function refusalNotice() {
   const { refusal } = page;
-  return refusal && h("p", { key: "refusal", class: "notice bad", role: "alert" }, refusal.message);
+  if (!refusal) return null;
+  // The node reports what a restricted key may not see as missing.
+  const mayBeHidden = refusal.status === 404 && isRestricted();
+  const text = mayBeHidden
+    ? `Your key sees nothing at this address. ${restrictionText(page)}`
+    : refusal.message;
+  return h("p", { key: "refusal", class: "notice bad", role: "alert" }, text);
 }
 
 function versionNotice() {

@@ -5,6 +5,7 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 import pytest
 
@@ -73,3 +74,17 @@ def test_a_login_whose_key_is_revoked_ends_with_the_reason(
             page.get_by_text("Your login has ended.").wait_for()
             page.reload()
             page.get_by_text("The key was revoked").wait_for()
+
+
+def test_no_view_tells_a_restricted_key_that_nothing_exists(browser: Browser, url: str) -> None:
+    addresses = ["", "tasks", "queues", "names", "failures", "workflows", "schedules", "limits"]
+    addresses += ["workers", "search?q=4711", "queues/shop", f"tasks/{UUID(int=1)}"]
+    with looking(browser, url) as page:
+        log_in(page, "mailer")
+        page.get_by_role("button", name="Log out").wait_for()
+        for address in addresses:
+            page.goto(f"{url}#/{address}")
+            page.reload()
+            notes = page.locator("main .empty, main .notice.bad")
+            notes.filter(has_text="Your key").first.wait_for()
+            assert notes.filter(has_not_text="key").all_inner_texts() == [], address

@@ -11,6 +11,15 @@ export function emptyNote(...content) {
   return h("p", { class: "empty" }, content);
 }
 
+// Draws the `text` that says that there is nothing to list. A restricted key cannot know that.
+export function noneNote(page, text) {
+  return emptyNote(page.isRestricted() ? `Your key sees none. ${restrictionText(page)}` : text);
+}
+
+export function restrictionText(page) {
+  return `It is restricted to the queues ${own(page.head.scope)}.`;
+}
+
 export function note(...content) {
   return h("p", { class: "note" }, content);
 }

@@ -4,7 +4,7 @@ import { queueUrl } from "../parts/address.js";
 import { fetchScanPage } from "../parts/ask.js";
 import { actionButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
-import { cell, emptyNote, findField, link, table } from "../parts/pieces.js";
+import { cell, emptyNote, findField, link, noneNote, table } from "../parts/pieces.js";
 import {
   atLeast,
   countOrDash,
@@ -97,7 +97,7 @@ function section(page, kind, listing) {
     "section",
     {},
     h("h2", {}, kind.title, h("span", {}, countText(listing))),
-    rows.length > 0 ? table(columns, rows, "held") : emptyNote(noRowsText(page, kind, listing)),
+    rows.length > 0 ? table(columns, rows, "held") : noRowsNote(page, kind, listing),
   );
 }
 
@@ -109,9 +109,9 @@ function countText({ rows, count, seen, complete }) {
   return `the ${rows.length} busiest of ${examined}; ${total} in all`;
 }
 
-function noRowsText(page, kind, { seen, complete }) {
-  if (!complete) return `No matches among the first ${formatCount(seen)}.`;
-  return page.query.find ? "No matches." : kind.emptyText;
+function noRowsNote(page, kind, { seen, complete }) {
+  if (!complete) return emptyNote(`No matches among the first ${formatCount(seen)}.`);
+  return noneNote(page, page.query.find ? "No matches." : kind.emptyText);
 }
 
 function entryRow(page, kind, entry) {

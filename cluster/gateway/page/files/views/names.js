@@ -9,6 +9,7 @@ import {
   emptyNote,
   findField,
   link,
+  noneNote,
   note,
   numberedPager,
   table,
@@ -66,7 +67,7 @@ function namesSection(page) {
     "section",
     { key: "names" },
     h("h2", {}, "Names", h("span", {}, atLeast(count, hasAllNames)), allQueuesLink),
-    names.length > 0 ? nameTable(page, names) : emptyNote(noNamesText(page, hasAllNames)),
+    names.length > 0 ? nameTable(page, names) : noNamesNote(page, hasAllNames),
     counting && note("Tasks from before the upgrade are still being counted."),
     unlisted > 0 && unlistedNote(unlisted),
     names.length > 0 && note(RUNS_NOTE),
@@ -80,9 +81,9 @@ function changedUrl(page, changes) {
   return viewUrl("names", { queue, find, by, ...changes });
 }
 
-function noNamesText(page, hasAllNames) {
-  if (!hasAllNames) return "None found so far.";
-  return page.query.find ? "No matching names." : "No tasks yet.";
+function noNamesNote(page, hasAllNames) {
+  if (!hasAllNames) return emptyNote("None found so far.");
+  return noneNote(page, page.query.find ? "No matching names." : "No tasks yet.");
 }
 
 function unlistedNote(count) {

@@ -2,7 +2,7 @@
 
 import { viewUrl } from "../parts/address.js";
 import { h } from "../parts/dom.js";
-import { emptyNote, link } from "../parts/pieces.js";
+import { link, noneNote } from "../parts/pieces.js";
 import { refusalNotices, stoppedSection } from "../parts/problems.js";
 import { formatCount } from "../parts/words.js";
 import { memberList } from "./cluster.js";
@@ -50,7 +50,7 @@ function queuesSection(page, queues) {
       h("span", {}, countText),
       hasMore && link(viewUrl("queues"), "All queues"),
     ),
-    queues.length > 0 ? queueTable(page, queues) : emptyNote(NO_QUEUES),
+    queues.length > 0 ? queueTable(page, queues) : noneNote(page, NO_QUEUES),
   );
 }
 

@@ -7,8 +7,8 @@ import { h, own } from "../parts/dom.js";
 import {
   cell,
   countLink,
-  emptyNote,
   findField,
+  noneNote,
   note,
   numberedPager,
   pausedTabs,
@@ -79,12 +79,13 @@ function draw(page) {
     {},
     h("h2", {}, h("b", {}, title), h("span", {}, formatCount(count))),
     page.head.queues > 0 && pausedTabs(page, "queues", formatCount(pausedCount)),
-    queues.length > 0 ? queueTable(page, queues, sortUrl) : emptyNote(noQueuesText(page.query)),
+    queues.length > 0 ? queueTable(page, queues, sortUrl) : noneNote(page, noQueuesText(page)),
     numberedPager(page.data, (number) => viewUrl("queues", { find, paused, by, page: number })),
   );
 }
 
-function noQueuesText({ find, paused }) {
+function noQueuesText(page) {
+  const { find, paused } = page.query;
   if (find) return "No matching queues.";
   return paused ? "No queue is paused." : NO_QUEUES;
 }

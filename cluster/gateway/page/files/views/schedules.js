@@ -3,7 +3,15 @@
 import { queueUrl, taskUrl, viewUrl } from "../parts/address.js";
 import { actionButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
-import { emptyNote, findField, link, note, numberedPager, pausedTabs } from "../parts/pieces.js";
+import {
+  emptyNote,
+  findField,
+  link,
+  noneNote,
+  note,
+  numberedPager,
+  pausedTabs,
+} from "../parts/pieces.js";
 import {
   atLeast,
   capitalize,
@@ -51,16 +59,17 @@ function draw(page) {
     seen > 0 && pausedTabs(page, "schedules", atLeast(pausedCount, isComplete)),
     items.length > 0
       ? h("ul", { class: "rows schedules" }, items)
-      : emptyNote(isComplete ? noSchedulesText(page.query) : "None found in this part."),
+      : noSchedulesNote(page, isComplete),
     items.length > 0 && note("Times are in your time zone. The newest run is on the right."),
     numberedPager(page.data, (number) => viewUrl("schedules", { ...page.query, page: number })),
     !isComplete && otherPartsNote(page),
   );
 }
 
-function noSchedulesText({ find, paused }) {
-  if (find) return "No matching schedules.";
-  return paused ? "No schedule is paused." : NO_SCHEDULES;
+function noSchedulesNote(page, isComplete) {
+  if (!isComplete) return emptyNote("None found in this part.");
+  if (page.query.find) return noneNote(page, "No matching schedules.");
+  return noneNote(page, page.query.paused ? "No schedule is paused." : NO_SCHEDULES);
 }
 
 // Links to the other schedules, if there are more than one request reads.

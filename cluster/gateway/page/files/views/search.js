@@ -3,7 +3,7 @@
 
 import { queueUrl, replaceAddress, taskUrl, viewUrl } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
-import { chipLink, emptyNote, link, note } from "../parts/pieces.js";
+import { chipLink, emptyNote, link, noneNote, note } from "../parts/pieces.js";
 import { Scan, scanStatus, scanTime } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
 import { atLeast, capitalize, formatCount, shorten } from "../parts/words.js";
@@ -72,7 +72,7 @@ function draw(page) {
   return [
     tagged.map((matches) => tagSection(page, matches)),
     ids.tasks.length > 0 && idSection(page, ids, text),
-    tagged.length === 0 && noTagSection(text),
+    tagged.length === 0 && noTagSection(page, text),
     queuesAndNamesSection(page.data, text),
     textSearch && textSection(page, textSearch),
     wordSearch && textSection(page, wordSearch),
@@ -105,12 +105,12 @@ function tagSection(page, matches) {
   );
 }
 
-function noTagSection(text) {
+function noTagSection(page, text) {
   return h(
     "section",
     { key: "untagged" },
     h("h2", {}, "Tags"),
-    emptyNote(`No task has “${own(text)}” as a tag, or as the value of a tag.`),
+    noneNote(page, `No task has “${own(text)}” as a tag, or as the value of a tag.`),
   );
 }
 
@@ -160,13 +160,14 @@ function textSection(page, search) {
     { key: `text ${text}` },
     matchesHeading(title, { tasks, complete: search.isComplete }, { text }, time),
     scanStatus(search),
-    tasks.length > 0 ? taskTable(page, tasks) : noTextMatchNote(search, noun, text),
+    tasks.length > 0 ? taskTable(page, tasks) : noTextMatchNote(page, search, noun, text),
   );
 }
 
-function noTextMatchNote(search, noun, text) {
+function noTextMatchNote(page, search, noun, text) {
   if (search.isComplete) {
-    return emptyNote(
+    return noneNote(
+      page,
       `No ${noun} has “${own(text)}” in its tags, arguments or errors. ` +
         "Completed tasks keep their arguments only with the option keep_args.",
     );

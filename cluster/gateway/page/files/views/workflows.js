@@ -5,9 +5,9 @@ import { h } from "../parts/dom.js";
 import {
   cell,
   countLink,
-  emptyNote,
   findField,
   link,
+  noneNote,
   note,
   numberedPager,
   table,
@@ -70,6 +70,6 @@ function waitRow({ workflows: count, ...conditions }) {
 function waitTableNote(page, { rows, complete }) {
   if (complete && rows.length > 0) return null;
   if (complete)
-    return emptyNote(page.query.find ? "No matching workflows." : "No workflow is suspended.");
+    return noneNote(page, page.query.find ? "No matching workflows." : "No workflow is suspended.");
   return note("Only some of the workflows are counted here.");
 }
