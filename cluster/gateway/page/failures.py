@@ -3,7 +3,7 @@
 A failed task is either retrying or dead. A dead task has failed for good.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -13,12 +13,15 @@ from cluster.gateway.page.asking import (
     Params,
     queue_of,
 )
+from cluster.gateway.page.offers import Offer, offers_for
 from cluster.gateway.page.rows import error_fields, wall_ms_of
 from cluster.gateway.page.stopped import stopped_workflows
 from cluster.gateway.page.survey import Survey
 from taskq.client.views import Failure, added_up
 from taskq.commands import ListFailures, ListTasks
 from taskq.limits import FAILURE_SCAN_MAX
+from taskq.messages.actions import ACT_COUNT_MAX, Action, Intent
+from taskq.messages.search import SearchTasks
 from taskq.results import FailureGroup, TaskState, TaskView
 from taskq.text.error_text import ErrorCause, any_message, cause_of
 from taskq.text.failure_groups import group_of_one
@@ -66,19 +69,62 @@ async def failure_groups(
 
     Active groups come before inactive groups. Within each, the largest groups come first.
     """
-    compute = partial(_grouped, asker, queue, seen_max)
-    groups, complete = await asker.cached(
-        ("failures", queue, seen_max), compute, survey.failed_counts
+    compute = partial(_shown_groups, asker, queue, seen_max, shown_count)
+    shown: dict[str, object] = await asker.cached(
+        ("failures", queue, seen_max, shown_count), compute, survey.failed_counts
     )
+    return shown
+
+
+async def _shown_groups(
+    asker: Asker, queue: str | None, seen_max: int, shown_count: int
+) -> dict[str, object]:
+    groups, complete = await _grouped(asker, queue, seen_max)
     latest = max((wall_ms_of(group.last_at) for group in groups), default=0)
     # Move the inactive groups to the end. The sort is stable, so it keeps the order by size.
     ordered = sorted(groups, key=lambda group: wall_ms_of(group.last_at) < latest - RECENT_MS)
+    shown = ordered[:shown_count]
+    offers = await _offers(asker, queue, shown)
     return {
-        "groups": [_group_row(group) for group in ordered[:shown_count]],
+        "groups": list(map(_group_row, shown, offers, strict=True)),
         "count": len(groups),
         "seen": _task_count(groups),
         "complete": complete,
     }
+
+
+async def _offers(asker: Asker, queue: str | None, groups: Sequence[Failure]) -> list[Offer]:
+    """Returns what each group offers. Its latest task decides, unless that cannot be retried."""
+    latest_ids = [group.task_id.bytes for group in groups]
+    offers = await _retry_offers(asker, latest_ids)
+    return [
+        await _offer_for_all(asker, queue, group) if group.dead and not offer.is_accepted else offer
+        for group, offer in zip(groups, offers, strict=True)
+    ]
+
+
+async def _offer_for_all(asker: Asker, queue: str | None, group: Failure) -> Offer:
+    """Examines one page of a group's dead tasks. If there are more, a retry may be accepted."""
+    query = SearchTasks(
+        queue=queue,
+        state=TaskState.DEAD.value,
+        name=group.name,
+        error=group.error,
+        message=_message_filter(group),
+        limit=ACT_COUNT_MAX,
+        payload_size_max=0,
+    )
+    page = await asker.ask(query)
+    offers = await _retry_offers(asker, [row.task_id for row in page.tasks])
+    return Offer(
+        is_accepted=page.after is not None or any(offer.is_accepted for offer in offers),
+        can_undo=any(offer.can_undo for offer in offers),
+    )
+
+
+async def _retry_offers(asker: Asker, task_ids: Sequence[bytes]) -> list[Offer]:
+    intents = [Intent(task_id, Action.REDRIVE.value) for task_id in task_ids]
+    return await offers_for(asker, intents, by_id=False)
 
 
 async def _grouped(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
@@ -160,14 +206,19 @@ async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int)
         command = command._replace(after=page.after)
 
 
-def _group_row(group: Failure) -> dict[str, object]:
+def _message_filter(group: Failure) -> str:
+    """Returns the filter `message` that selects a group's tasks."""
+    # Errors from one place in the code may have different messages, so prefer the pattern
+    # "* (PLACE)", which matches them all.
+    return any_message(group.place) or group.message
+
+
+def _group_row(group: Failure, offer: Offer) -> dict[str, object]:
     """Returns the JSON object for one group."""
-    # The browser sends `message` back to select the group's tasks. Errors from one place in the
-    # code may have different messages, so prefer the pattern "* (PLACE)", which matches them all.
     return {
         "name": group.name,
         "error": group.error,
-        "message": any_message(group.place) or group.message,
+        "message": _message_filter(group),
         **error_fields(group.example, "example"),
         "varied": len(group.messages) > 1,
         "workers": group.workers,
@@ -177,4 +228,6 @@ def _group_row(group: Failure) -> dict[str, object]:
         "first": wall_ms_of(group.began_at),
         "last": wall_ms_of(group.last_at),
         "task": str(group.task_id),
+        "can_retry": offer.is_accepted,
+        "can_undo": offer.can_undo,
     }

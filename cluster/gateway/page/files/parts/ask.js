@@ -10,6 +10,7 @@ const VIEW_TIMEOUT_MS = 12_000;
 const ACTION_TIMEOUT_MS = 40_000;
 
 const NOT_RESPONDING = "This node is not responding.";
+const NO_LEADER = "This node reaches no leader, so this request was not carried out.";
 
 // An error response. `status` is its HTTP status.
 class Refused extends Error {
@@ -48,6 +49,7 @@ export async function sendAction(name, body) {
   } catch (error) {
     if (!(error instanceof Refused)) throw new OutcomeUnknown("This node did not answer.");
     if (error.isInconclusive) throw new OutcomeUnknown("The cluster did not answer.");
+    if (error.code === "NO_LEADER") error.message = NO_LEADER;
     throw error;
   }
 }

@@ -76,6 +76,11 @@ const LOST_RESPONSE_NOTE =
   "An answer of the cluster was lost. " +
   "More tasks may have been changed, also among the skipped ones.";
 
+// Returns whether an action applies to a listed task. Cancelling a dead workflow runs its undos.
+export function appliesTo(action, task) {
+  return ACTIONS[action].states.includes(task.state) || (action === "cancel" && task.can_undo);
+}
+
 // Asks whether to act on all tasks that match a filter.
 //
 // `options` may limit the `states`, and replace parts of the question. With `purge`, a cancellation
@@ -95,7 +100,7 @@ export function confirmForFilter(page, action, filter, options = {}) {
 
 // Asks whether to act on exactly these tasks, each in the state in which it is shown.
 export function confirmForTasks(page, action, tasks, onSuccess = () => {}) {
-  const applicableTasks = tasks.filter((task) => ACTIONS[action].states.includes(task.state));
+  const applicableTasks = tasks.filter((task) => appliesTo(action, task));
   const isSingle = tasks.length === 1;
   const prepare = async () => {
     const preview = new Preview(page, ACTIONS[action].request ?? action);
@@ -157,26 +162,31 @@ export async function actOnTask(action, task) {
   throw new Error(joinPresent(sentences, " "));
 }
 
-// Draws the button for what a task in a list most likely needs, or returns null.
-export function rowButton(page, task) {
+// Draws the buttons for what a task in a list most likely needs.
+export function rowButtons(page, task) {
   const filteredSignal = task.signals?.find((name) => `signal:${name}` === page.query.waits_for);
   const signal = filteredSignal ?? task.signals?.[0];
   if (signal && page.may("produce")) {
     const onclick = () => navigate(taskUrl(task.id, { signal }));
     return button({ "aria-label": `Send signal: ${taskName(task)}`, onclick }, "Send signal");
   }
-  const action = task.offer;
-  if (!action || !page.may("act")) return null;
+  if (!page.may("act")) return null;
+  const actions = [task.offer, task.can_undo && "cancel"].filter(Boolean);
+  return actions.map((action, index) => [index > 0 && " ", rowButton(page, action, task)]);
+}
+
+function rowButton(page, action, task) {
   const { label } = ACTIONS[action];
   const onclick = () => confirmForTasks(page, action, [task]);
   return button({ "aria-label": `${label}: ${taskName(task)}`, onclick }, label);
 }
 
 // Returns the states in which an action applies to the tasks of a filter. Cancelled and expired
-// tasks are retried only if the filter asks for them.
-export function applicableStates(action, filter) {
+// tasks are retried only if the filter asks for them. `listedTasks` are some of its tasks.
+export function applicableStates(action, filter, listedTasks = []) {
   const { state } = filter;
   const { states } = ACTIONS[action];
+  if (state === "dead" && listedTasks.some((task) => appliesTo(action, task))) return [state];
   if (state === "suspended") return ["cancel", "delete"].includes(action) ? [state] : [];
   if (state) return states.includes(state) ? [state] : [];
   if (action === "redrive") return ["dead"];
@@ -303,11 +313,17 @@ class Outcome {
   changedCount = 0;
   askedToStopCount = 0; // running tasks, which a cancellation cannot end at once
   skippedByReason = new Map();
-  isExact = true; // false once a response may have been lost
+  #hasLostResponse = false;
 
   constructor(action, expectedCount) {
     this.action = action;
     this.expectedCount = expectedCount;
+  }
+
+  // A lost response leaves no doubt if the others account for all the tasks.
+  get isExact() {
+    const doneCount = this.changedCount + this.askedToStopCount;
+    return !this.#hasLostResponse || doneCount >= this.expectedCount;
   }
 
   get handledCount() {
@@ -324,7 +340,7 @@ class Outcome {
       response = await request;
     } catch (error) {
       if (this.changedCount > 0) error.message += ` Before that: ${this.#summary()}`;
-      if (error instanceof OutcomeUnknown) this.isExact = false;
+      if (error instanceof OutcomeUnknown) this.#hasLostResponse = true;
       throw error;
     }
     this.#add(response);
@@ -349,7 +365,7 @@ class Outcome {
   }
 
   #add({ done, asked = 0, skipped, repeated }) {
-    if (repeated) this.isExact = false;
+    if (repeated) this.#hasLostResponse = true;
     this.changedCount += done - asked;
     this.askedToStopCount += asked;
     for (const [reason, count] of skipped) {
@@ -408,7 +424,7 @@ function headingForTasks(action, count) {
 
 // Describes an action on `count` of the selected `tasks`.
 function textForTasks(action, tasks, count) {
-  const { effect, states } = ACTIONS[action];
+  const { effect } = ACTIONS[action];
   const subject =
     tasks.length === 1
       ? `The task ${taskName(tasks[0])}`
@@ -417,7 +433,7 @@ function textForTasks(action, tasks, count) {
   return [
     `${subject} ${effect}.`,
     stopsRunningTask && RUNNING_WARNING,
-    unchangedTasksText(tasks.filter((task) => !states.includes(task.state))),
+    unchangedTasksText(tasks.filter((task) => !appliesTo(action, task))),
   ];
 }
 

@@ -6,6 +6,7 @@
 //   yes          the label of the button that confirms, or null if there is nothing to confirm
 //   danger       whether that button is drawn as destructive
 //   fields       its inputs; see `Dialog.#field`
+//   checkbox     the label of a checkbox below them, which is checked at first
 //   doubt        a function that receives the typed values, and may return a sentence about a
 //                likely mistake. The user must then confirm once more
 //   prepare      an async function that runs before the user can confirm. It returns changes to the
@@ -38,7 +39,8 @@ const NEVER_ANSWERED = {
 // `action` and the question's `prepare` receive an object with two functions. They may report their
 // progress with `report(text, done, total)`, and should return early once `isStopped()` is true.
 // For `action`, the object also has `typed`, the values of the fields that are not empty,
-// `key`, the idempotency key to send, and `ageMs`, the time since that key was first sent.
+// `isChecked`, the state of the checkbox, `key`, the idempotency key to send, and `ageMs`, the time
+// since that key was first sent.
 export function openDialog({ prepare = null, ...question }, action, onDone) {
   new Dialog(question, action, onDone).open(prepare);
 }
@@ -81,6 +83,7 @@ class Dialog {
       notes: [],
       ...question,
       action,
+      isChecked: Boolean(question.checkbox),
       isRunning: false,
       hasFailed: false,
       isUnanswered: false, // whether a request has an unknown outcome
@@ -129,9 +132,10 @@ class Dialog {
     const now = Date.now();
     if (!this.#state.isUnanswered) this.#firstSentAt = now;
     const ageMs = Math.max(0, now - this.#firstSentAt);
+    const { action, isChecked } = this.#state;
     let result;
     try {
-      result = await this.#state.action({ ...this.#controls, typed, key: this.#key, ageMs });
+      result = await action({ ...this.#controls, typed, isChecked, key: this.#key, ageMs });
     } catch (error) {
       this.#onFailure(error);
       return;
@@ -176,6 +180,7 @@ class Dialog {
       h("p", { key: "text" }, text),
       items.length > 0 && h("ul", { key: "notes" }, items),
       ...fields.map((field) => this.#field(field)),
+      this.#checkbox(),
       bar,
       h("p", { key: "said", role: "status", class: hasFailed ? "err" : "soft" }, status),
       h("div", { key: "choice", class: "choice" }, this.#closeButton(), this.#confirmButton()),
@@ -236,6 +241,18 @@ class Dialog {
     );
   }
 
+  #checkbox() {
+    const { checkbox: label, isChecked } = this.#state;
+    if (!label) return null;
+    const input = h("input", {
+      type: "checkbox",
+      checked: isChecked,
+      disabled: this.#isLocked(),
+      onchange: (event) => this.#update({ isChecked: event.target.checked }),
+    });
+    return h("label", { key: "checkbox", class: "option" }, input, label);
+  }
+
   #choiceButton(fieldName, choice, currentText) {
     const onclick = () => {
       const input = this.#inputs().find((input) => input.name === fieldName);
@@ -252,7 +269,7 @@ class Dialog {
   }
 
   #inputs() {
-    return [...this.#element.querySelectorAll("input, textarea")];
+    return [...this.#element.querySelectorAll(".field :is(input, textarea)")];
   }
 }
 

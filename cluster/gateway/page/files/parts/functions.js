@@ -2,15 +2,18 @@
 
 import { navigate, taskUrl } from "./address.js";
 import { sendAction } from "./ask.js";
+import { actOnTask } from "./bulk.js";
 import { h, own } from "./dom.js";
 import { button } from "./pieces.js";
-import { capitalize } from "./words.js";
+import { capitalize, STATE_LABELS } from "./words.js";
 
 const ARGUMENT_ROWS_MAX = 12;
 const RUN_AGAIN_TEXT =
   "A new task does all the work again, including finished steps. " +
   "It has the options that its function has now. " +
   "Where that sets none, this task's priority, retries, lane, limits and tags are kept.";
+const SUBMITTED = "The new task is submitted.";
+const JOINED = "This earlier task has the same unique key. No new task was created.";
 
 export function functionDefinition(published) {
   const groups = [
@@ -41,7 +44,7 @@ export function runAgainButton(page) {
 
 // Lets the user edit a task's arguments and the options that depend on them, and submits a new
 // task.
-function confirmRunAgain(page, { task, again, function: published }) {
+function confirmRunAgain(page, { task, workflow, again, function: published }) {
   const { kwargs: oldKwargs, ...oldOptions } = again;
   const optionNames = Object.keys(oldOptions);
   const emptyOptions = Object.fromEntries(optionNames.map((name) => [name, ""]));
@@ -54,7 +57,7 @@ function confirmRunAgain(page, { task, again, function: published }) {
     return `These belong to the old arguments: ${staleNames.join(", ")}.`;
   }
 
-  async function submit({ typed, key, isStopped }) {
+  async function submit({ typed, isChecked, key, isStopped }) {
     const body = { task: task.id, key, ...emptyOptions, ...typed };
     const response = await sendAction("run_again", body);
     if (response.id === task.id) {
@@ -62,10 +65,11 @@ function confirmRunAgain(page, { task, again, function: published }) {
         "This task still has the unique key of these arguments, so no new task was created.",
       );
     }
+    let message = SUBMITTED;
+    if (response.joined) message = JOINED;
+    else if (isChecked) message = await deleteReplaced(task);
     if (!isStopped()) navigate(taskUrl(response.id));
-    if (response.joined)
-      return "This earlier task has the same unique key. No new task was created.";
-    return "The new task is submitted.";
+    return message;
   }
 
   const fields = [
@@ -73,7 +77,35 @@ function confirmRunAgain(page, { task, again, function: published }) {
     ...optionNames.map((name) => optionField(name, oldOptions[name])),
   ];
   const title = `Run ${own(task.name)} again?`;
-  page.confirm({ title, text: RUN_AGAIN_TEXT, yes: "Run again", fields, doubt }, submit);
+  const { text: fateText, checkbox } = fateOf(page, task, workflow);
+  const text = [RUN_AGAIN_TEXT, fateText];
+  page.confirm({ title, text, yes: "Run again", fields, checkbox, doubt }, submit);
+}
+
+// Says what becomes of a task that is run again, and offers to delete it if that loses no work.
+function fateOf(page, task, workflow) {
+  if (task.state !== "dead") return { text: ` This task stays ${STATE_LABELS[task.state]}.` };
+  const risk = "a later Retry does its work once more.";
+  if (task.undos.length > 0) {
+    const advice = `Cancel it to run its pending undos: ${task.undos.map(own).join(", ")}.`;
+    return { text: ` This workflow stays dead, and ${risk} ${advice}` };
+  }
+  if (task.parent || !page.may("act")) return { text: ` This task stays dead, and ${risk}` };
+  return {
+    text: ` If this task is kept, it stays dead, and ${risk}`,
+    checkbox: `Delete this dead ${workflow ? "workflow, with its children" : "task"}`,
+  };
+}
+
+// Deletes a dead task whose work a new task has taken over, and returns the message for both.
+async function deleteReplaced(task) {
+  try {
+    await actOnTask("delete", task);
+  } catch (error) {
+    const details = [error.message, `Check the task ${task.id}.`];
+    return { text: `${SUBMITTED} The old one may not be deleted.`, details, level: "warn" };
+  }
+  return `${SUBMITTED} The dead one is deleted.`;
 }
 
 function argumentsField(kwargs, published) {

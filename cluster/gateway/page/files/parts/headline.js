@@ -12,6 +12,7 @@ import {
   formatRate,
   pluralize,
   shorten,
+  timeElement,
 } from "./words.js";
 
 // Each poll adds a point to the curves, so they hold two hours.
@@ -91,10 +92,11 @@ function completionRate({ head, curves }) {
 }
 
 function failureProblems(page) {
-  const { states, failed, failed_minutes: minutes } = page.head;
+  const { states, failed, failed_minutes: minutes, failed_until: until, now } = page.head;
   const failedStates = ["dead", "retrying"].filter((state) => states[state] > 0);
   if (failedStates.length === 0) {
-    return [failed > 0 && `${countInWords(failed, "run")} failed in the last ${minutes} min`];
+    const text = `${countInWords(failed, "run")} failed in the ${minutes} min before `;
+    return [failed > 0 && [text, timeElement(until, now)]];
   }
   return failedStates.map((state) => {
     const url = viewUrl("tasks", { state });

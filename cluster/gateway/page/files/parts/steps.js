@@ -19,7 +19,7 @@ import {
 } from "./words.js";
 
 // The names of these rows already say what kind they are.
-const SELF_DESCRIBING_KINDS = ["undo", "commit", "rollback"];
+const SELF_DESCRIBING_KINDS = ["undo", "commit", "rollback", "cancel"];
 // These rows do no work themselves, so their bars are thin.
 const WAITING_KINDS = ["sleep", "wait", "first", "ask", "commit", "rollback"];
 const KINDS_WITH_TIMEOUT = ["wait", "ask"];

@@ -1,7 +1,7 @@
 // Draws a table of tasks, with their ids, tags, arguments, errors and durations.
 
 import { queueUrl, taskUrl, viewUrl } from "./address.js";
-import { rowButton } from "./bulk.js";
+import { rowButtons } from "./bulk.js";
 import { DELIVERY_QUEUE, deliveryRemark } from "./deliveries.js";
 import { h, own } from "./dom.js";
 import { cell, failureDetails, note, table } from "./pieces.js";
@@ -69,7 +69,7 @@ function taskRow(page, task, selectedIds, hasButtons) {
     cell("num wide", countOrDash(task.attempt)),
     cell("num wide", runTime(task) ?? dash()),
     cell("num wide", timeElement(task.submitted, now)),
-    hasButtons && cell("act", rowButton(page, task)),
+    hasButtons && cell("act", rowButtons(page, task)),
   );
 }
 

@@ -1,5 +1,5 @@
 // The view of failures, grouped by task name and cause. A group's dead tasks can be retried or
-// deleted.
+// deleted, and its dead workflows can be cancelled.
 
 import { taskUrl, viewUrl } from "../parts/address.js";
 import { ACTIONS, confirmForFilter } from "../parts/bulk.js";
@@ -12,6 +12,7 @@ import {
   emptyNote,
   failureDetails,
   link,
+  noneNote,
   note,
   table,
 } from "../parts/pieces.js";
@@ -62,7 +63,7 @@ export function failedTaskCount({ dead = 0, retrying = 0 } = {}) {
 // Draws the failure groups. They may cover fewer tasks than `failedCount`, which is exact.
 export function failureList(page, failures, failedCount, queue = null) {
   const { groups, count: groupCount, seen, complete } = failures;
-  if (groups.length === 0) return emptyNote(noGroupsText(failedCount, complete));
+  if (groups.length === 0) return noGroupsNote(page, failedCount, complete);
   const items = groups.map((group) => groupItem(page, group, complete, queue));
   const taskCount = Math.max(seen, failedCount);
   return [
@@ -80,9 +81,10 @@ export function failureList(page, failures, failedCount, queue = null) {
   ];
 }
 
-function noGroupsText(failedCount, isComplete) {
-  if (!failedCount || isComplete) return "No dead or retrying tasks.";
-  return `${formatCount(failedCount)} dead or retrying. Choose a queue to see their causes.`;
+function noGroupsNote(page, failedCount, isComplete) {
+  if (!failedCount || isComplete) return noneNote(page, "No dead or retrying tasks.");
+  const count = formatCount(failedCount);
+  return emptyNote(`${count} dead or retrying. Choose a queue to see their causes.`);
 }
 
 function groupItem(page, group, isComplete, queue) {
@@ -94,7 +96,11 @@ function groupItem(page, group, isComplete, queue) {
     return countLink(group[state], { ...filter, state }, text, `pill ${state}`);
   });
   const hasButtons = group.dead > 0 && page.may("act");
-  const buttons = ["redrive", "delete"].map((action) => groupButton(page, action, group, filter));
+  const buttons = [
+    group.can_retry ? groupButton(page, "redrive", group, filter) : openLink(group),
+    group.can_undo && groupButton(page, "cancel", group, filter),
+    groupButton(page, "delete", group, filter),
+  ];
   return h(
     "li",
     { key: JSON.stringify([name, error, message]) },
@@ -133,6 +139,11 @@ function nameList(noun, names) {
   if (names.length === 0) return "";
   const text = `${pluralize(names.length, noun)} ${names.map(own).join(", ")}`;
   return names.length < NAME_COUNT_MAX ? text : `${text}, and maybe others`;
+}
+
+// Stands in for a Retry that would change nothing. A task's own view says how to run it again.
+function openLink(group) {
+  return link(taskUrl(group.task), group.dead > 1 ? "Open the latest" : "Open");
 }
 
 function groupButton(page, action, group, filter) {

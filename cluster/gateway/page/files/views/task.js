@@ -30,8 +30,8 @@ import {
 // The colour of the summary in each state that has its own.
 const LEVELS_BY_STATE = { dead: "bad", retrying: "warn", completed: "good" };
 const DELIVERY_TEXT = "This task is internal: taskq has submitted it to deliver a webhook.";
-// This header only tells the cluster which options the submit has set.
-const MARK_HEADER = "taskq-given";
+// Matches taskq's own headers, except those with context variables or the run of a schedule.
+const INTERNAL_HEADER = /^taskq-(?!carry-|schedule$|due$)/;
 
 export const taskView = {
   tab: "tasks",
@@ -231,7 +231,7 @@ function detailsSection(task) {
     optionValue(task, name, value),
   ]);
   const headers = Object.entries(task.headers)
-    .filter(([name]) => name !== MARK_HEADER)
+    .filter(([name]) => !INTERNAL_HEADER.test(name))
     .map(([name, value]) => [own(name), own(value)]);
   const facts = [
     ["Queue", link(queueUrl(task.queue), shorten(task.queue))],

@@ -4,10 +4,16 @@
 // with its rows, and so does a list that needed a longer search.
 
 import { viewUrl } from "../parts/address.js";
-import { ACTIONS, applicableStates, confirmForFilter, confirmForTasks } from "../parts/bulk.js";
+import {
+  ACTIONS,
+  applicableStates,
+  appliesTo,
+  confirmForFilter,
+  confirmForTasks,
+} from "../parts/bulk.js";
 import { h } from "../parts/dom.js";
 import { isCurrent } from "../parts/freshness.js";
-import { button, cursorPager, emptyNote } from "../parts/pieces.js";
+import { button, cursorPager, emptyNote, noneNote } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { loadSuggestions, suggestionLinks } from "../parts/suggestions.js";
 import {
@@ -140,7 +146,7 @@ function draw(page) {
     toolbar,
     scanStatus(search),
     hasTasks && taskTable(page, search.tasks, toolbar ? selectedIds : null),
-    !hasTasks && search.isComplete && emptyNote(noTasksText(page)),
+    !hasTasks && search.isComplete && noneNote(page, noTasksText(page)),
     !hasTasks && suggestionLinks(page),
     cursorPager(page, nextCursor, urlAfter, "Older"),
   );
@@ -194,9 +200,9 @@ function actionToolbar(page) {
   const { search, selectedIds } = page.local;
   const selectedTasks = search.tasks.filter((task) => selectedIds.has(task.id));
   const actions = Object.keys(ACTIONS).filter((action) => {
-    const { needsSelection, states } = ACTIONS[action];
-    if (needsSelection) return selectedTasks.some((task) => states.includes(task.state));
-    return applicableStates(action, filter).length > 0;
+    if (selectedTasks.some((task) => appliesTo(action, task))) return true;
+    if (ACTIONS[action].needsSelection) return false;
+    return applicableStates(action, filter, search.tasks).length > 0;
   });
   if (actions.length === 0) return null;
   const className = `toolbar ${selectedTasks.length > 0 ? "selected" : ""}`;
@@ -215,18 +221,19 @@ function toolbarText(filter, selectedCount) {
 }
 
 function toolbarButton(page, action, filter, selectedTasks) {
-  const { label, states, danger } = ACTIONS[action];
-  const { selectedIds } = page.local;
+  const { label, danger } = ACTIONS[action];
+  const { search, selectedIds } = page.local;
+  const states = applicableStates(action, filter, search.tasks);
   const hasSelection = selectedTasks.length > 0;
   const onclick = () => {
     if (hasSelection) confirmForTasks(page, action, selectedTasks, () => selectedIds.clear());
     else if (hasUnappliedChanges(filter)) page.confirm(UNAPPLIED_FILTER_QUESTION);
-    else confirmForFilter(page, action, filter);
+    else confirmForFilter(page, action, filter, { states });
   };
   const properties = {
     key: action,
     class: danger && "danger",
-    disabled: hasSelection && !selectedTasks.some((task) => states.includes(task.state)),
+    disabled: hasSelection && !selectedTasks.some((task) => appliesTo(action, task)),
     "aria-label": `${label} ${hasSelection ? "the selected tasks" : "all that match"}`,
     onclick,
   };
