@@ -19,7 +19,7 @@ from tests.nodes import clean_environment
 from tests.waiting import until_async
 
 # No test waits for its end.
-WORK = "import time\ndef nap():\n    time.sleep(100)\n"
+WORK = "import time\ndef nap():\n    open('begun', 'w').close()\n    time.sleep(100)\n"
 
 
 def started(folder: Path, address: str, settings: Sequence[str]) -> subprocess.Popen[bytes]:
@@ -104,12 +104,13 @@ async def test_running_tasks_are_given_back_after_that_time(tmp_path: Path) -> N
         handle = await node.client.submit("q")
 
         async def runs() -> bool:
-            return (await node.client.status(handle.id)).state == TaskState.LEASED
+            # A leased task that has not begun would be given back at once.
+            return (tmp_path / "begun").exists()
 
         async with working(tmp_path, node, "GRACEFUL_SHUTDOWN_TIMEOUT_SECS=0.5") as process:
             await until_async(runs, "the task runs")
-            process.send_signal(signal.SIGTERM)
             started = time.monotonic()
+            process.send_signal(signal.SIGTERM)
             assert await ended(process) == exits.OK
             assert 0.5 <= time.monotonic() - started < PATIENCE_SECS
         assert (await node.client.status(handle.id)).state == TaskState.READY
