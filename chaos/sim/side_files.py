@@ -60,9 +60,6 @@ class SimSideFiles:
     def read(self, number: int, offset: int, size: int) -> bytes:
         return bytes(self._content(number)[offset : offset + size])
 
-    def uncache(self, number: int) -> None:
-        """Does nothing, because there is no page cache."""
-
     def remove(self, number: int) -> None:
         self._before_write(0)
         self._contents.pop(number, None)

@@ -116,7 +116,6 @@ class Driver:
         self.applier = applier
         self.clock = clock
         self._journal = self.raft.journal
-        self._store = store
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self._log_writer = LogWriter(
@@ -397,8 +396,6 @@ class Driver:
         else:
             self.raft.doTick(0)  # PySyncObj's method that commits and applies entries
         consensus.applied()
-        # A leader may have to read an applied entry again, for a member that is behind.
-        self._store.unneeded_index = 0 if consensus.leads else self.raft.applied_index
         self._update_clock()
         self.leadership.update()
         # Step 7: write and send the effects of step 6, and schedule the next round.

@@ -21,7 +21,7 @@ _NAME = re.compile(r"(\d+)(\.entries|\.volume)")
 
 
 class SideFiles(Protocol):
-    """The files of one kind on a real or simulated disk. The methods may raise OSError.
+    """The files of one kind on a real or simulated disk. Every method may raise OSError.
 
     One thread at a time may create and append, while any thread may read or remove files.
     """
@@ -46,9 +46,6 @@ class SideFiles(Protocol):
 
         Raises FolderGone if the whole folder is missing.
         """
-
-    def uncache(self, number: int) -> None:
-        """Advises the system to drop a synced file from its page cache. It never raises."""
 
     def remove(self, number: int) -> None:
         """Deletes a file, if it exists. It may reappear after a power cut."""
@@ -131,12 +128,6 @@ class DiskSideFiles:
         """Raises FolderGone if the file `number` is missing because its whole folder is."""
         if is_missing(self._directory):
             raise FolderGone(self._directory, f"reading {self.path(number).name} failed")
-
-    def uncache(self, number: int) -> None:
-        if not hasattr(os, "posix_fadvise"):  # macOS lacks it
-            return
-        with suppress(OSError), open(self._name(number), "rb", buffering=0) as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def remove(self, number: int) -> None:
         self.path(number).unlink(missing_ok=True)

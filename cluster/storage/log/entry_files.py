@@ -99,7 +99,6 @@ class EntryFiles:
         # the previous one may end with a torn write.
         self._current_number: int | None = None
         self.wants_new_file = False  # whether the next command starts a file; any thread may set it
-        self._uncached_number = 0  # the newest file that `uncache_up_to` has dropped
         for key, record in database.iterate(_FILE_PREFIX, _FILE_STOP):
             _, number = _FILE_KEY.unpack(key)
             _format, last_index, size = _FILE.unpack(record)
@@ -142,15 +141,6 @@ class EntryFiles:
         if missing:
             path = self._disk.path(min(missing))
             raise StorageFailed(f"{path} was deleted while it was in use")
-
-    def uncache_up_to(self, index: int) -> None:
-        """Drops the closed files that have no entry after `index` from the page cache."""
-        for number, file in self._files.items():
-            if file.last_index > index or number == self._current_number:
-                break
-            if number > self._uncached_number:
-                self._disk.uncache(number)
-                self._uncached_number = number
 
     def truncate_from(self, index: int) -> None:
         """Notes that the entries from `index` on are being deleted, so that they keep no file."""

@@ -110,8 +110,6 @@ class LogStore:
         except OSError as error:
             raise StorageFailed(f"opening {database.directory} failed: {error}") from error
         self.large_command_size = LARGE_COMMAND_SIZE
-        # The entries up to this index will probably not be read again. Any thread may set it.
-        self.unneeded_index = 0
         self.compactor = Compactor(database)
         self.opened = opened
         self.note = note
@@ -253,7 +251,6 @@ class LogStore:
             self.last_index = min(self.last_index, first_deleted - 1)
             self._files.truncate_from(first_deleted)
         if plan.large_entries and not self.failed:  # if it has failed, `_db.write` raises below
-            self._files.uncache_up_to(self.unneeded_index)
             self._write_large_entries(plan, number)
         unused_files = self._files.drop_unused(plan)
         self._db.write(plan.puts, old_batch_keys + plan.deletes)

@@ -77,8 +77,6 @@ class Volumes:
         self._files = database.volume_files
         self._read_records = read_records
         self.limits = VolumeLimits()
-        # Whether new values stay in the page cache. Any thread may set it.
-        self.are_cached = True
         self.pins = Pins()
         # The volumes with pointers, and the current volume. The dictionary is replaced instead of
         # changed, because other threads read it.
@@ -207,8 +205,6 @@ class Volumes:
         # Writing to an open file succeeds even after it was deleted or truncated.
         if self._files.size(number) != offset:
             raise StorageFailed(f"{self._files.path(number)} was changed while it was in use")
-        if not self.are_cached:
-            self._files.uncache(number)
         self._pointer_count += len(values)
         changed[number] = Volume(
             size=offset,
