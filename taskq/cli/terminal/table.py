@@ -43,7 +43,7 @@ def table(
     numbers: Sequence[str] = (),
     keep: Sequence[str] = (),
     spare: Sequence[str] = (),
-) -> Listing:
+) -> FittedTable:
     """Returns a table that fits the width of the terminal if possible.
 
     - `numbers`: columns that are right-aligned and never folded.
@@ -61,7 +61,7 @@ def table(
     width = console().width
     chosen, hidden = _choose_columns(candidates, spare, width)
     caption = f" Hidden columns: {', '.join(hidden)}." if hidden else ""
-    return Listing(title, chosen, _column_widths(chosen, width), caption)
+    return FittedTable(title, chosen, _column_widths(chosen, width), caption)
 
 
 def pairs(title: str, rows: Iterable[tuple[str, object]]) -> Table:
@@ -83,7 +83,7 @@ def pairs(title: str, rows: Iterable[tuple[str, object]]) -> Table:
     return rich_table
 
 
-def side_by_side(*tables: Table | Listing) -> Table:
+def side_by_side(*tables: Table | FittedTable) -> Table:
     """Returns a grid that places narrow tables next to each other."""
     grid = Table.grid(padding=(0, 6, 0, 0))
     grid.add_row(*tables)
@@ -167,7 +167,7 @@ def _are_plain(cells: Sequence[Cell]) -> TypeGuard[Sequence[str]]:
     return cell_types <= {str} and "".join(cells).isascii()  # type: ignore[arg-type]
 
 
-class Listing:
+class FittedTable:
     """A table whose columns have the widths `sizes`, for Rich to print.
 
     It lays out its own rows, because Rich's `Table` needs 100 µs for each cell.

@@ -188,7 +188,7 @@ def test_only_an_action_on_its_id_redrives_a_handled_child(scene):
     (child,) = client.dead()
 
     (refusal,) = client.redrive([child.id])
-    assert f"taskq redrive {child.id}" in str(refusal)
+    assert f"taskq dead redrive {child.id}" in str(refusal)
     assert client.actions.redrive([child.id], state="dead").skipped == {"handled": 1}
     assert client.actions.redrive([child.id]).done == 1
     assert scene.run() == "COMPLETED: post"
