@@ -61,6 +61,7 @@ def test_the_tutorial(reader, tmp_path):
 # Changes to the release's tests, so that each program starts in an interpreter of its own.
 APART = {
     "node.start = warm.start": "",
+    "self.process = warm.Popen(": "self.process = subprocess.Popen(",
     "if not _is_imported(words, environment):": "if True:",
     "pytester.inline_run(": "pytester.runpytest_subprocess(",
     'names["client"]': '__import__("taskq").Client()',

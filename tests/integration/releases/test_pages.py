@@ -30,6 +30,10 @@ REWORDED = {
     'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskCancelled': (
         'total_timeout=3).submit("eve@example.org").result(timeout=30)\nexcept taskq.TaskFailed'
     ),
+    # The release did not say that the messages of a group differ.
+    "ValueError: card declined for order 47...\n  the latest": (
+        "ValueError: card declined for order 47...\n  the messages differ:\n...\n  the latest"
+    ),
     # The release named no remedy for a set.
     "is a set, which json cannot carry\n": (
         "is a set, which json cannot carry; convert it to a list\n"
