@@ -297,7 +297,8 @@ class Overlay:
             family.note(key)
             family.created[key] = value
             self.size += ENTRY_SIZE + _extra_size(value)
-            self.large_payloads_size += _large_size(key, value)
+            if key[0] == _PAYLOAD:  # This saves all other records a call.
+                self.large_payloads_size += _large_size(key, value)
 
     def delete(self, key: bytes) -> None:
         self._add_to_digest(key, _DELETED)
@@ -311,7 +312,8 @@ class Overlay:
         else:
             del family.created[key]
             self.size -= ENTRY_SIZE + _extra_size(old)
-            self.large_payloads_size -= _large_size(key, old)
+            if key[0] == _PAYLOAD:
+                self.large_payloads_size -= _large_size(key, old)
 
     def _add_to_digest(self, key: bytes, value: bytes) -> None:
         self._digest_parts.append(key)
