@@ -138,6 +138,13 @@ class Asker:
             query = query._replace(after=after, limit=query.limit - len(page_rows))
         return rows, after
 
+    async def first_pages(self, query: Any) -> list[Any]:
+        """Returns the replies to a listing's query, up to its end or `JOINED_COUNT` of them."""
+        pages = [await self.ask(query)]
+        while pages[-1].after is not None and len(pages) < JOINED_COUNT:
+            pages.append(await self.ask(query._replace(after=pages[-1].after)))
+        return pages
+
     async def act(self, command: Any) -> Any:
         """Sends a command, or a query that an action relies on, and returns the leader's reply."""
         return await self._broker.call(self.caller, command, ACTION_TIMEOUT_SECS)

@@ -1,8 +1,6 @@
 """Lists the task names and lanes that the cluster knows, so that a dialog can point out a typo."""
 
-from typing import Any
-
-from cluster.gateway.page.asking import JOINED_COUNT, Asker, Params
+from cluster.gateway.page.asking import Asker, Params
 from cluster.gateway.page.functions import queues_by_name
 from taskq.limits import LIST_LIMIT_MAX
 from taskq.messages.actions import ListTaskNames
@@ -14,8 +12,8 @@ async def known_names(asker: Asker, _params: Params) -> dict[str, object]:
 
     `complete` is false if the cluster may know more.
     """
-    name_pages = await _first_pages(asker, ListTaskNames(limit=LIST_LIMIT_MAX))
-    lane_pages = await _first_pages(asker, ListLanes(limit=LIST_LIMIT_MAX))
+    name_pages = await asker.first_pages(ListTaskNames(limit=LIST_LIMIT_MAX))
+    lane_pages = await asker.first_pages(ListLanes(limit=LIST_LIMIT_MAX))
     names = {view.name for page in name_pages for view in page.names}
     names.update(await queues_by_name(asker, None))
     lanes = {view.lane for page in lane_pages for view in page.lanes}
@@ -26,10 +24,3 @@ async def known_names(asker: Asker, _params: Params) -> dict[str, object]:
         "lanes": sorted(filter(None, lanes)),
         "complete": has_all_names and lane_pages[-1].after is None,
     }
-
-
-async def _first_pages(asker: Asker, query: Any) -> list[Any]:
-    pages = [await asker.ask(query)]
-    while pages[-1].after is not None and len(pages) < JOINED_COUNT:
-        pages.append(await asker.ask(query._replace(after=pages[-1].after)))
-    return pages
