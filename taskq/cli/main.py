@@ -86,7 +86,8 @@ SECTIONS: dict[str, dict[str, Listing]] = {
             "workers.check", "Check waiting workflows against your code before a deploy."
         ),
         "reload": Listing(
-            "local.reload", "Make `taskq up` load new code, and wait until its new worker serves."
+            "local.reload.reload",
+            "Make `taskq up` load new code, and wait until its new worker serves.",
         ),
         "outbox": Listing(
             "workers.outbox", "Relay the submits that an application commits to its database."
@@ -109,7 +110,8 @@ SECTIONS: dict[str, dict[str, Listing]] = {
     },
     "Other": {
         "demo": Listing(
-            "local.demo", "Run everything once: a cluster of three nodes, a worker and real work."
+            "local.demo.demo",
+            "Run everything once: a cluster of three nodes, a worker and real work.",
         ),
         "maps": Listing("queues.maps", "List maps; read, set and delete their keys."),
         "completion": Listing("completion", "Print a shell completion script."),

@@ -22,7 +22,7 @@ from taskq.cli.backup.at_most_once import (
 )
 from taskq.cli.backup.files import cluster_option, opened, size_progress
 from taskq.cli.command import Command, Failure, json_option, on_command_line
-from taskq.cli.local.process import require_broker
+from taskq.cli.local.processes.process import require_broker
 from taskq.cli.terminal.output import note, print_answer, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 

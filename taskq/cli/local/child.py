@@ -1,6 +1,6 @@
 """Entry points of the child processes of `taskq up` and `taskq demo`.
 
-`process.py` calls them in a new interpreter.
+`processes/process.py` calls them in a new interpreter.
 """
 
 import os
@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 
 from taskq.cli import node_package
-from taskq.cli.local import signal_pipe
+from taskq.cli.local.processes import signal_pipe
 from taskq.client.runtime.parent import end_with_parent
 
 

@@ -8,15 +8,15 @@ from pathlib import Path
 import click
 
 from taskq.cli.command import Command, Failure
-from taskq.cli.local.app_worker import checked_target
-from taskq.cli.local.memory_broker import MemoryBroker
-from taskq.cli.local.orphans import reap_orphans
-from taskq.cli.local.process import NodeProcess, can_run_node, require_broker
-from taskq.cli.local.reloader import Reloader, folders_of
+from taskq.cli.local.nodes.memory_broker import MemoryBroker
+from taskq.cli.local.processes.orphans import reap_orphans
+from taskq.cli.local.processes.process import NodeProcess, can_run_node, require_broker
 from taskq.cli.local.up import start_broker
-from taskq.cli.local.web_command import WebCommand, web_option
-from taskq.cli.local.web_server import WebServer
-from taskq.cli.local.worker_process import POLL_SECS
+from taskq.cli.local.web.web_command import WebCommand, web_option
+from taskq.cli.local.web.web_server import WebServer
+from taskq.cli.local.workers.app_worker import checked_target
+from taskq.cli.local.workers.reloader import Reloader, folders_of
+from taskq.cli.local.workers.worker_process import POLL_SECS
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 

@@ -4,10 +4,10 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from taskq.cli.local.app_worker import AppWorker, LocalBroker
-from taskq.cli.local.web_command import WebCommand
-from taskq.cli.local.web_reload import WebReloader
-from taskq.cli.local.web_server import WebServer
+from taskq.cli.local.web.web_command import WebCommand
+from taskq.cli.local.web.web_reload import WebReloader
+from taskq.cli.local.web.web_server import WebServer
+from taskq.cli.local.workers.app_worker import AppWorker, LocalBroker
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 

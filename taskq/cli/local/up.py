@@ -17,23 +17,23 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure, on_command_line
-from taskq.cli.local import welcome
-from taskq.cli.local.app_worker import LocalBroker, checked_target
-from taskq.cli.local.local_cluster import LocalCluster, nodes_in, status_of
-from taskq.cli.local.orphans import reap_orphans
-from taskq.cli.local.ports import (
+from taskq.cli.local.nodes import welcome
+from taskq.cli.local.nodes.local_cluster import LocalCluster, nodes_in, status_of
+from taskq.cli.local.nodes.ports import (
     choose_port,
     choose_ports,
     note_overridden,
     other_ports,
 )
-from taskq.cli.local.process import NodeProcess, local_node, require_broker
-from taskq.cli.local.service import Service, issue_relay_key, plan_service
+from taskq.cli.local.nodes.service import Service, issue_relay_key, plan_service
+from taskq.cli.local.processes.orphans import reap_orphans
+from taskq.cli.local.processes.process import NodeProcess, local_node, require_broker
+from taskq.cli.local.processes.supervised import Supervised
+from taskq.cli.local.processes.working_folder import WorkingFolder
 from taskq.cli.local.site import Site
-from taskq.cli.local.supervised import Supervised
-from taskq.cli.local.web_command import WebCommand, web_option
-from taskq.cli.local.worker_process import is_django
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.web.web_command import WebCommand, web_option
+from taskq.cli.local.workers.app_worker import LocalBroker, checked_target
+from taskq.cli.local.workers.worker_process import is_django
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.client import Client

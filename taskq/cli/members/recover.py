@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from taskq.cli.command import Command, Failure, json_option
-from taskq.cli.local.process import require_broker
+from taskq.cli.local.processes.process import require_broker
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, list_text
 from taskq.text.visible import visible

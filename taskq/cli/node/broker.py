@@ -3,7 +3,7 @@
 import click
 
 from taskq.cli.command import Command
-from taskq.cli.local.process import require_broker
+from taskq.cli.local.processes.process import require_broker
 
 
 @click.command(

@@ -15,7 +15,7 @@ from urllib.parse import quote
 import click
 
 from taskq.cli.command import CommandGroup, Failure, json_option
-from taskq.cli.local.process import require_broker_packages
+from taskq.cli.local.processes.process import require_broker_packages
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import list_text
 from taskq.client.network.address import parse_address

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from taskq.cli.command import Command, Failure, json_option
-from taskq.cli.local.process import require_broker_packages
+from taskq.cli.local.processes.process import require_broker_packages
 from taskq.cli.terminal.output import note, print_json, print_text, show
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from taskq.cli.command import Command, Failure, json_option
-from taskq.cli.local.process import require_broker
+from taskq.cli.local.processes.process import require_broker
 from taskq.cli.terminal.output import ask, note, print_answer, print_text
 from taskq.machine.records.entry import UnreadableEntry, decode_entry
 

@@ -19,7 +19,7 @@ from click.core import ParameterSource
 from taskq.cli import exits, last_words
 from taskq.cli.apps import import_from_working_folder
 from taskq.cli.command import DURATION, URL_VARIABLE, Command, on_command_line, url_option
-from taskq.cli.local.reloader import run_reloading
+from taskq.cli.local.workers.reloader import run_reloading
 from taskq.cli.terminal.output import json_text, note, print_json_line
 from taskq.cli.workers.relays import (
     DATABASE_VARIABLE,

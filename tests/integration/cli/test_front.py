@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
-from taskq.cli.local.ports import take
-from taskq.cli.local.wordcount import count_directly, count_file, standard_library
+from taskq.cli.local.demo.wordcount import count_directly, count_file, standard_library
+from taskq.cli.local.nodes.ports import take
 from tests.integration.cli.conftest import read_until
 from tests.unit.cli.documented import check
 from tests.waiting import until

@@ -13,7 +13,7 @@ import pytest
 import taskq
 from chaos.ports import free_port
 from taskq.cli.local import up as up_module
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes.working_folder import WorkingFolder
 from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
 from tests.integration.examples.conftest import EXAMPLES, PROGRAMS, Started

@@ -10,11 +10,11 @@ import httpx
 import pytest
 
 from chaos.ports import free_port
-from taskq.cli.local import web_server, web_start
-from taskq.cli.local.reload_socket import FAILURE, PROGRESS, SUCCESS, Notice
-from taskq.cli.local.web_command import WebCommand
-from taskq.cli.local.web_reload import WebReloader
-from taskq.cli.local.web_server import WebServer
+from taskq.cli.local.reload.reload_socket import FAILURE, PROGRESS, SUCCESS, Notice
+from taskq.cli.local.web import web_server, web_start
+from taskq.cli.local.web.web_command import WebCommand
+from taskq.cli.local.web.web_reload import WebReloader
+from taskq.cli.local.web.web_server import WebServer
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 from tests.integration.docs.conftest import beside

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from taskq.cli.local.web_command import WebCommand
-from taskq.cli.local.web_start import SETTLE_SECS, UNSURE_SECS, StartCheck
+from taskq.cli.local.web.web_command import WebCommand
+from taskq.cli.local.web.web_start import SETTLE_SECS, UNSURE_SECS, StartCheck
 from taskq.worker.holdings import listeners_of_family
 from tests.waiting import until
 

@@ -8,7 +8,7 @@ import pytest
 
 import taskq
 from deploy.release import dev_trial
-from taskq.cli.local.ports import free_ports
+from taskq.cli.local.nodes.ports import free_ports
 from tests.integration.cli.test_dev import has_ended
 from tests.unit.cli.documented import check
 from tests.waiting import until

@@ -12,7 +12,7 @@ import pytest
 
 from taskq.cli import exits
 from taskq.cli.command import exit_code_of, sentence
-from taskq.cli.local.process import BROKER_MODULES
+from taskq.cli.local.processes.process import BROKER_MODULES
 from taskq.cli.main import cli, run
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.network import tls
@@ -182,7 +182,9 @@ def test_every_command_has_a_help_page(taskq: Any) -> None:
 def test_without_the_broker_it_says_what_to_install(
     command: str, taskq: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("taskq.cli.local.process.importlib.util.find_spec", lambda _: None)
+    monkeypatch.setattr(
+        "taskq.cli.local.processes.process.importlib.util.find_spec", lambda _: None
+    )
     outcome = taskq(*command.split())
     assert outcome.exit_code == 1
     assert "are not installed: pip install " in outcome.stderr

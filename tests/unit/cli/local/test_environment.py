@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from taskq.cli.command import Failure
-from taskq.cli.local import ports
-from taskq.cli.local.web_command import WebCommand
+from taskq.cli.local.nodes import ports
+from taskq.cli.local.web.web_command import WebCommand
 
 ENDS = contextlib.ExitStack()
 

@@ -13,7 +13,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 
 from taskq.cli import last_words
-from taskq.cli.local.reloader import folders_of, run_reloading
+from taskq.cli.local.workers.reloader import folders_of, run_reloading
 from taskq.cli.main import run
 from taskq.cli.workers.worker import worker_command
 from taskq.contrib.django import worker

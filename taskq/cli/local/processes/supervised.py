@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Callable
 
-from taskq.cli.local.process import Program
+from taskq.cli.local.processes.process import Program
 
 # The delays before consecutive restarts. The last value applies to all further restarts.
 PAUSES_SECS = (0.2, 1.0, 2.0, 5.0)

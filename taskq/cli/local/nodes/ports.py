@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from taskq.cli.command import Failure
-from taskq.cli.local.process import LOCAL_HOST
+from taskq.cli.local.processes.process import LOCAL_HOST
 from taskq.cli.terminal.output import note
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from taskq.cli.local.replacement import Replacement
+from taskq.cli.local.workers.replacement import Replacement
 from taskq.worker.supervision import Failed, Ready, failure_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="inotify")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from taskq.cli.local.reloader import SourceFiles, drop_bytecode, folders_of
+from taskq.cli.local.workers.reloader import SourceFiles, drop_bytecode, folders_of
 
 HOUR = 3600
 

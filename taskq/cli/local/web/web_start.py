@@ -12,7 +12,7 @@ import errno
 import socket
 from collections.abc import Collection, Mapping
 
-from taskq.cli.local.web_command import WebCommand
+from taskq.cli.local.web.web_command import WebCommand
 from taskq.worker.holdings import Address, Endpoint
 
 # How long a server must keep listening after it has accepted a connection.

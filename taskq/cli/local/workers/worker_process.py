@@ -14,8 +14,8 @@ import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from taskq.cli.local.process import STOP_TIMEOUT_SECS, ChildProcess
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes.process import STOP_TIMEOUT_SECS, ChildProcess
+from taskq.cli.local.processes.working_folder import WorkingFolder
 from taskq.client.network.address import APP_URL_VARIABLE
 from taskq.worker import supervision
 from taskq.worker.supervision import Failed, Ready

@@ -9,10 +9,10 @@ does at any other time. A slow server is left to finish its start.
 
 import time
 
-from taskq.cli.local.reload_socket import FAILURE, PROGRESS, SUCCESS, ReloadRequest
-from taskq.cli.local.supervised import exit_status_text
-from taskq.cli.local.web_server import STOP_SECS, WebLaunch, WebServer
-from taskq.cli.local.web_start import UNSURE_SECS, StartCheck
+from taskq.cli.local.processes.supervised import exit_status_text
+from taskq.cli.local.reload.reload_socket import FAILURE, PROGRESS, SUCCESS, ReloadRequest
+from taskq.cli.local.web.web_server import STOP_SECS, WebLaunch, WebServer
+from taskq.cli.local.web.web_start import UNSURE_SECS, StartCheck
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.cli.terminal.quantity import list_text

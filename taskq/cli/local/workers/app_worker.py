@@ -8,7 +8,7 @@ A retired worker claims no new tasks, and exits when its running tasks have fini
 is blocked if there is proof that it needs a port or a lock that the old worker holds.
 
 SIGHUP or `taskq reload` requests a reload. The latter is told the outcome, so its replacement also
-fails if it is not ready in time. With a web server, `web_reload.py` continues the reload once the
+fails if it is not ready in time. With a web server, `WebReloader` continues the reload once the
 new worker serves.
 """
 
@@ -26,11 +26,17 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Failure
-from taskq.cli.local.reload_socket import FAILURE, PROGRESS, SUCCESS, ReloadListener, ReloadRequest
-from taskq.cli.local.replacement import Replacement
-from taskq.cli.local.supervised import LIVED_SECS, Supervised, exit_status_text
-from taskq.cli.local.worker_process import ReloadableWorker, is_django
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes.supervised import LIVED_SECS, Supervised, exit_status_text
+from taskq.cli.local.processes.working_folder import WorkingFolder
+from taskq.cli.local.reload.reload_socket import (
+    FAILURE,
+    PROGRESS,
+    SUCCESS,
+    ReloadListener,
+    ReloadRequest,
+)
+from taskq.cli.local.workers.replacement import Replacement
+from taskq.cli.local.workers.worker_process import ReloadableWorker, is_django
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.client import Client

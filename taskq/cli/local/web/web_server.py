@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from taskq.cli import exits
 from taskq.cli.command import Failure
-from taskq.cli.local.error_relay import ErrorRelay
-from taskq.cli.local.orphans import reap_orphans, register_child
-from taskq.cli.local.process import Program
 from taskq.cli.local.process_group import GUARD_SCRIPT, POLL_SECS, ProcessGroup, start_guard
-from taskq.cli.local.supervised import LIVED_SECS, Supervised
-from taskq.cli.local.web_command import WebCommand
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes.orphans import reap_orphans, register_child
+from taskq.cli.local.processes.process import Program
+from taskq.cli.local.processes.supervised import LIVED_SECS, Supervised
+from taskq.cli.local.processes.working_folder import WorkingFolder
+from taskq.cli.local.web.error_relay import ErrorRelay
+from taskq.cli.local.web.web_command import WebCommand
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.worker import holdings

@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 
 from taskq.cli.command import Failure
-from taskq.cli.local import local_cluster, ports, supervised
-from taskq.cli.local.local_cluster import (
+from taskq.cli.local.nodes import local_cluster, ports
+from taskq.cli.local.nodes.local_cluster import (
     SHORT_LIVES_MAX,
     LocalCluster,
     claim,
@@ -19,9 +19,10 @@ from taskq.cli.local.local_cluster import (
     nodes_in,
     secret_of,
 )
-from taskq.cli.local.ports import free_ports, ports_from
-from taskq.cli.local.process import Member
-from taskq.cli.local.supervised import LIVED_SECS
+from taskq.cli.local.nodes.ports import free_ports, ports_from
+from taskq.cli.local.processes import supervised
+from taskq.cli.local.processes.process import Member
+from taskq.cli.local.processes.supervised import LIVED_SECS
 
 
 class FakeBroker:

@@ -17,9 +17,9 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from taskq.cli.command import Failure
-from taskq.cli.local.ports import free_ports
-from taskq.cli.local.process import LOCAL_HOST, Member, NodeProcess, local_node
-from taskq.cli.local.supervised import Supervised
+from taskq.cli.local.nodes.ports import free_ports
+from taskq.cli.local.processes.process import LOCAL_HOST, Member, NodeProcess, local_node
+from taskq.cli.local.processes.supervised import Supervised
 from taskq.cli.private_file import write_private
 from taskq.client import Client
 from taskq.commands import GetCluster

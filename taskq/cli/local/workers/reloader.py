@@ -13,7 +13,7 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 
 from taskq.cli import exits
-from taskq.cli.local.worker_process import POLL_SECS, WorkerProcess
+from taskq.cli.local.workers.worker_process import POLL_SECS, WorkerProcess
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.worker.freezes.observer import EXIT_SIGNAL

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from taskq.cli.command import Failure
-from taskq.cli.local import signal_pipe
-from taskq.cli.local.orphans import register_child
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes import signal_pipe
+from taskq.cli.local.processes.orphans import register_child
+from taskq.cli.local.processes.working_folder import WorkingFolder
 from taskq.cli.node_package import import_node_package
 from taskq.cli.terminal.quantity import list_text
 from taskq.compiled.choice import ROOT
@@ -49,7 +49,7 @@ BROKER_MODULES = {
 # 2. Append `path` to `sys.path` if `extend` is true. Otherwise replace `sys.path` with `path`.
 # 3. Import taskq and call `gc.freeze`, so that garbage collection skips taskq's modules.
 #    Under the name `tq-broker`, that import loads neither the client nor the app.
-# 4. Call the function in `child.py` that `entry` names.
+# 4. Call the function in `../child.py` that `entry` names.
 _BOOT = (
     "import gc, json, sys; gc.disable(); "
     "extend, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
@@ -160,7 +160,7 @@ class Program:
 class ChildProcess(Program):
     """Starts a node or a worker as a child process.
 
-    - `entry`: the function in `child.py` to run, either "broker" or "worker".
+    - `entry`: the function in `../child.py` to run, either "broker" or "worker".
     - `arguments`: the child's command line.
     - `log`: the file for the child's output. By default, output goes to standard error.
     - `scratch`: a temporary folder that a broker removes if this process is killed.

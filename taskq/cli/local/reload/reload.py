@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from taskq.cli.command import DURATION, Command, Failure, json_option
-from taskq.cli.local.reload_socket import FAILURE, SUCCESS, request_reload
+from taskq.cli.local.reload.reload_socket import FAILURE, SUCCESS, request_reload
 from taskq.cli.terminal.output import note, print_json, print_text
 
 

@@ -24,10 +24,10 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure, json_option
-from taskq.cli.local.local_cluster import LocalCluster
-from taskq.cli.local.ports import free_ports
-from taskq.cli.local.process import ChildProcess, require_broker
-from taskq.cli.local.wordcount import Totals, count_directly, standard_library
+from taskq.cli.local.demo.wordcount import Totals, count_directly, standard_library
+from taskq.cli.local.nodes.local_cluster import LocalCluster
+from taskq.cli.local.nodes.ports import free_ports
+from taskq.cli.local.processes.process import ChildProcess, require_broker
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.progress import Step, progress
@@ -47,7 +47,7 @@ PROBE_SECS = 0.01
 # The demo fails if there is no new leader after this time.
 RECOVERY_SECS = 30.0
 QUEUE = "demo"
-FUNCTION = "taskq.cli.local.wordcount:count_file"
+FUNCTION = "taskq.cli.local.demo.wordcount:count_file"
 # The number of tasks that are submitted in one request.
 BATCH_COUNT = 100
 # How many results are waited for at the same time.

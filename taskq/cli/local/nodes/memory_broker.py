@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from taskq.cli.command import Failure
-from taskq.cli.local.ports import PORT_MAX, choose_port, default_port
+from taskq.cli.local.nodes.ports import PORT_MAX, choose_port, default_port
 from taskq.cli.terminal.output import Events
 
 _PORT_VARIABLE = "TASKQ_BROKER__PORT"

@@ -20,8 +20,8 @@ import os
 import time
 from collections.abc import Callable
 
-from taskq.cli.local.file_watch import FileWatch
-from taskq.cli.local.worker_process import ReloadableWorker
+from taskq.cli.local.workers.file_watch import FileWatch
+from taskq.cli.local.workers.worker_process import ReloadableWorker
 from taskq.worker import holdings
 from taskq.worker.supervision import Failed, Ready
 

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.cli.command import Failure
-from taskq.cli.local.local_cluster import nodes_in
-from taskq.cli.local.ports import choose_port, free_ports, refuse_web_ports, take
-from taskq.cli.local.process import LOCAL_HOST, NodeProcess
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.nodes.local_cluster import nodes_in
+from taskq.cli.local.nodes.ports import choose_port, free_ports, refuse_web_ports, take
+from taskq.cli.local.processes.process import LOCAL_HOST, NodeProcess
+from taskq.cli.local.processes.working_folder import WorkingFolder
 from taskq.cli.terminal.output import note
 from taskq.client import Client
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, parse_url

@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskq.cli.local.working_folder import WorkingFolder
+from taskq.cli.local.processes.working_folder import WorkingFolder
 
 
 @pytest.mark.parametrize(

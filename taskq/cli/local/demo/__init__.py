@@ -1,0 +1,1 @@
+"""The command `taskq demo` and its workload."""

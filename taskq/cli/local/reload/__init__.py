@@ -1,0 +1,1 @@
+"""The command `taskq reload`, and the socket through which it reaches `taskq up`."""

@@ -1,0 +1,1 @@
+"""Runs and restarts the user's web server, for the option `--web`."""
