@@ -1,4 +1,4 @@
-// A small client for taskq, written from docs/reference/protocol/README.md. It repeats what was not answered on
+// A small client for taskq, written from docs/reference/protocol.md. It repeats what was not answered on
 // another connection, and goes to the node that leads.
 'use strict'
 

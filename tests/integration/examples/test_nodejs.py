@@ -1,4 +1,4 @@
-"""examples/nodejs: a client that was written from docs/reference/protocol/, against real nodes."""
+"""examples/nodejs: a client that was written from docs/reference/protocol.md, against real nodes."""
 
 import shutil
 import subprocess

@@ -9,7 +9,7 @@ from tests.integration.examples.conftest import ROOT, Example
 
 # Of a broker's default settings. Bytes.
 PAYLOAD_SIZE_MAX = 1024 * 1024
-PAGES = ["docs/guides/client.md", "docs/reference/protocol/README.md", "DESIGN.md"]
+PAGES = ["docs/guides/client.md", "docs/reference/protocol.md", "DESIGN.md"]
 
 
 def words_of(text: str) -> Counter[str]:
