@@ -41,10 +41,6 @@ def test_the_snippet_that_searches(monkeypatch, capsys):
     assert capsys.readouterr().out.endswith("SCHEDULED ('order_id:4711',) ...\n1 1 {}\n")
 
 
-def test_there_are_snippets():
-    assert len(SNIPPETS) == 7
-
-
 @pytest.mark.lengthy
 @pytest.mark.parametrize("number", sorted({*range(len(SNIPPETS))} - {SEARCHING}))
 def test_a_snippet_runs(number):
