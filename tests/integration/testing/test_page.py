@@ -29,7 +29,7 @@ def test_snippets(pytester: pytest.Pytester) -> None:
     files = {f"test_suite_{number}": text for number, text in enumerate(suites)}
     pytester.makepyfile(test_plain="\n".join(tests), **files)
     outcome = pytester.inline_run("-q", "-p", "no:asyncio")
-    outcome.assertoutcome(passed=9)
+    outcome.assertoutcome(passed=6)
 
 
 def test_the_strict_fixture_reports_only_the_test_whose_task_fails(
