@@ -276,7 +276,8 @@ $(SITE)/installed.txt: pyproject.toml constraints.txt | $(RUNS)
 	@mv $(SITE)/wanted.txt $@
 
 .PHONY: site
-site: $(SITE)/installed.txt ## Build the manual and its llms.txt in build/site; a broken link or unlisted page fails
+site: $(SITE)/installed.txt | $(RUNS) ## Build the manual and its llms.txt in build/site; a broken link or unlisted page fails
+	@$(BIN)/python -m docs.generate.protocol
 	@NO_MKDOCS_2_WARNING=1 $(SITE)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
 	@echo "Open build/site/index.html in a browser."
 

@@ -23,7 +23,7 @@ Weight = int | Callable[[Any], int]
 
 # The highest code is reserved for use once all other codes are taken. A frame of this type will
 # carry the real message number in its payload. See "The extension code" in
-# docs/reference/protocol/.
+# docs/generate/templates/protocol/README.md.in.
 EXTENSION_CODE = 0x7E
 
 
@@ -208,7 +208,7 @@ def message[Shape: type](
         )
         assert code not in MESSAGES, (
             f"{MESSAGES[code].name} in {file_of(MESSAGES[code].shape)} and {shape.__name__} in"
-            f" {file_of(shape)} have the same code. docs/reference/protocol/ lists the codes"
+            f" {file_of(shape)} have the same code. `make site` lists the codes"
         )
         assert weight or sort not in (Sort.COMMAND, Sort.INTERNAL), (
             f"{shape.__name__} in {file_of(shape)} needs a weight: the most tasks, steps or keys"

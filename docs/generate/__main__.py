@@ -9,16 +9,14 @@ from chaos.models import page as models
 from cluster.config.page import example_yaml
 from deploy.k8s.values_schema import defaults, schema, values_file
 from docs.generate import api, command_line, configuration, proto, protocol, rest_routes
+from docs.generate.protocol_contents import MAIN_PAGE
 
 ROOT = Path(__file__).parents[2]
 
 # The path of a file in the repository -> the function that returns its text.
 FILES: dict[str, Callable[[], str]] = {
     **{f"docs/reference/api/{page}.md": partial(api.render, page) for page in api.PAGES},
-    **{
-        f"docs/reference/protocol/{page}.md": partial(protocol.render, page)
-        for page in protocol.PAGES
-    },
+    "docs/reference/protocol.md": partial(protocol.render, MAIN_PAGE),
     "docs/taskq.example.yaml": example_yaml,
     "docs/reference/configuration.md": configuration.render,
     "docs/reference/rest-routes.md": rest_routes.render,

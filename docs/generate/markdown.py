@@ -15,8 +15,8 @@ _CODE_OR_LINK = re.compile(
 )
 
 
-def finish_page(text: str, page: str, source: str) -> str:
-    """Makes the links relative to `page`, a path in `docs/`, and names the page's source."""
+def finish_page(text: str, page: str, source: str, target: str = "docs") -> str:
+    """Makes the links relative to `page`, a path in `docs/`, and says what generates it."""
 
     def resolve(match: re.Match[str]) -> str:
         if match["path"] is None:
@@ -24,7 +24,7 @@ def finish_page(text: str, page: str, source: str) -> str:
         path = posixpath.relpath(match["path"], posixpath.dirname(page))
         return f"]({path}{match['anchor'] or ''})"
 
-    notice = f"<!-- Do not edit: make docs generates this page from {source}. -->"
+    notice = f"<!-- Do not edit: make {target} generates this page from {source}. -->"
     return f"{_CODE_OR_LINK.sub(resolve, text).rstrip()}\n\n{notice}\n"
 
 

@@ -1,10 +1,14 @@
-"""Renders the pages of `docs/reference/protocol/`, one for each file in `templates/protocol/`.
+"""Renders the pages about the protocol, one for each template.
+
+`make docs` writes `docs/reference/protocol.md`, which is committed. The pages of
+`templates/protocol/` exist only on the site: `make site` runs this module to write them.
 
 The templates have the prose. Their `{names}` are replaced by numbers from the code, tables from the
 registry, and example frames that the real codec has encoded.
 """
 
 import inspect
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,16 +16,18 @@ from typing import Any
 from docs.generate.markdown import finish_page, table
 from docs.generate.protocol_contents import (
     LEADING_MESSAGES,
+    MAIN_PAGE,
     PUBLIC_MESSAGES,
     link_to,
     messages_on,
+    path_of,
     records_on,
 )
+from docs.site.contents import BUILT
 from taskq import limits
-from taskq.commands import PROTOCOL_VERSION, CancelRequested, Hello, SubmitTask
-from taskq.errors import MEANINGS, RETRYABLE, ErrorCode, Refusal, refuse
+from taskq.commands import PROTOCOL_VERSION, Hello, SubmitTask
+from taskq.errors import MEANINGS, RETRYABLE, ErrorCode, refuse
 from taskq.fields import kinds_of, meaning_of, record_in
-from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.messages.roles import needed_role_text
 from taskq.protocol import unpack
 from taskq.protocol.codec import (
@@ -29,7 +35,6 @@ from taskq.protocol.codec import (
     NO_REQUEST,
     REFUSAL_TYPE,
     REPLY_BIT,
-    encode_push,
     encode_reply,
     encode_request,
     make_pack,
@@ -37,10 +42,11 @@ from taskq.protocol.codec import (
 from taskq.protocol.connection import HELLO_SIZE_MAX
 from taskq.protocol.frame import HEAD_SIZE
 from taskq.registry import MESSAGE_OF, Message, Role
-from taskq.results import FINAL_STATES, HelloReply, Submitted, TaskState, WaitCode
+from taskq.results import FINAL_STATES, Submitted, TaskState, WaitCode
 
-_TEMPLATES = Path(__file__).parent / "templates" / "protocol"
-PAGES = sorted(path.name.removesuffix(".md.in") for path in _TEMPLATES.glob("*.md.in"))
+_TEMPLATES = Path(__file__).parent / "templates"
+SITE_PAGES = sorted(path.name.removesuffix(".md.in") for path in _TEMPLATES.glob("protocol/*.in"))
+PAGES = [MAIN_PAGE, *SITE_PAGES]
 
 _NUMBERS = {
     "version": PROTOCOL_VERSION,
@@ -115,10 +121,6 @@ _WAIT_MEANINGS = {
 }
 
 _TASK_ID = bytes.fromhex("0197f0a1b2c37d4e8f90a1b2c3d4e5f6")
-_HELLO_REPLY = HelloReply(
-    1, "c1", "node1", "node1", 3, [["node1", "10.0.0.1:6379"]], "0.6.0",
-    30_000, FRAME_SIZE_MAX, MIB, MIB, 10, 1_000,
-)  # fmt: skip
 
 
 def render(page: str) -> str:
@@ -126,7 +128,6 @@ def render(page: str) -> str:
     parts = {
         "examples": _examples(),
         "codes": _codes(),
-        "refusal": _fields(Refusal),
         "states": _states(),
         "waits": _waits(),
         "overview": _overview(),
@@ -134,11 +135,13 @@ def render(page: str) -> str:
     if page in LEADING_MESSAGES:
         parts["messages"] = _messages_and_records(page)
     trimmed = {name: text.rstrip("\n") for name, text in parts.items()}
-    template = (_TEMPLATES / f"{page}.md.in").read_text("utf-8")
+    path = path_of(page)
+    template = (_TEMPLATES / f"{path}.in").read_text("utf-8")
     return finish_page(
         template.format(**_NUMBERS, **trimmed),
-        f"reference/protocol/{page}.md",
-        source=f"docs/generate/templates/protocol/{page}.md.in",
+        f"reference/{path}",
+        source=f"docs/generate/templates/{path}.in",
+        target="docs" if page == MAIN_PAGE else "site",
     )
 
 
@@ -229,23 +232,14 @@ def examples() -> Iterator[tuple[str, bytes, Any]]:
     hello = Hello([1], "demo/1", "secret")
     submit = SubmitTask(_TASK_ID, "mail", "send", b"hi", run_at_wall_ms=1_767_225_600_000)
     submit_code = MESSAGE_OF[SubmitTask].code
-    hello_code = MESSAGE_OF[Hello].code
     submitted = Submitted(_TASK_ID)
     full = refuse(ErrorCode.QUEUE_FULL, "full", 250)
-    wanted = CancelRequested(_TASK_ID, 42)
     yield "Hello, request 1", encode_request(pack, hello, 1), [1, 1, 0, hello]
-    answer = encode_reply(pack, hello_code, 1, _HELLO_REPLY)
-    yield "HelloReply to request 1", answer, [1, 1, _HELLO_REPLY]
-    short = submit[:4]
     frame = encode_request(pack, submit, 2, 5_000)
-    title = "SubmitTask, request 2, deadline 5 s, all fields; `run_at_wall_ms` has 64 bits (cf ...)"
+    title = "SubmitTask, request 2, deadline 5 s; `run_at_wall_ms` has 64 bits (cf ...)"
     yield title, frame, [1, 2, 5_000, submit]
-    cut = pack((1, 3, 0, short))
-    frame = (len(cut) + 1).to_bytes(4, "big") + bytes([submit_code]) + cut
-    yield "SubmitTask, request 3, trailing defaults left out", frame, [1, 3, 0, short]
     yield "Reply to request 2", encode_reply(pack, submit_code, 2, submitted), [1, 2, submitted]
-    yield "Refusal of request 3", encode_reply(pack, submit_code, 3, full), [1, 3, full]
-    yield "Push of CancelRequested", encode_push(pack, wanted), [1, wanted]
+    yield "Refusal of request 2", encode_reply(pack, submit_code, 2, full), [1, 2, full]
 
 
 def _examples() -> str:
@@ -280,3 +274,16 @@ def _shown_value(value: Any) -> str:
             pairs = (f"{_shown_value(key)}: {_shown_value(each)}" for key, each in value.items())
             return "{" + ", ".join(pairs) + "}"
     return str(value)
+
+
+def write_site_pages() -> None:
+    """Replaces the pages that exist only on the site."""
+    shutil.rmtree(BUILT, ignore_errors=True)
+    for page in SITE_PAGES:
+        path = BUILT / "docs/reference" / path_of(page)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(render(page), "utf-8")
+
+
+if __name__ == "__main__":
+    write_site_pages()

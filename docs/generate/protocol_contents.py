@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from functools import cache
 
 import taskq.messages  # noqa: F401  # fills the registry
+from taskq.errors import Refusal
 from taskq.fields import kinds_of, record_in
 from taskq.registry import MESSAGE_OF, MESSAGES, Message, Sort
 
@@ -15,14 +16,20 @@ PUBLIC_MESSAGES = [
     message for _, message in sorted(MESSAGES.items()) if message.sort is not Sort.INTERNAL
 ]
 
+# The only page that is committed. It has what every client and worker needs.
+MAIN_PAGE = "protocol"
+
 # The pages that describe messages, and the messages with which each begins. The others follow in
 # the order of their codes.
 LEADING_MESSAGES = {
-    "connections": "Hello Ping Withdraw",
-    "tasks": "SubmitTask SubmitTasks Enqueue QueryStatus CancelTask",
+    MAIN_PAGE: (
+        "Hello Ping SubmitTask QueryStatus CancelTask RegisterWorker ClaimTask Heartbeat TaskResult"
+        " Nack CancelRequested DeregisterWorker"
+    ),
+    "connections": "Withdraw",
+    "tasks": "SubmitTasks Enqueue",
     "workers": (
-        "RegisterWorker ClaimTask Heartbeat ExtendLease TaskResult TaskResults Ack Nack RunAgain"
-        " RetryAfter ReturnTasks CancelRequested DeregisterWorker ListWorkers StopWorker"
+        "ExtendLease TaskResults Ack RunAgain RetryAfter ReturnTasks ListWorkers StopWorker"
         " ReportDeploy ReportShutdownTimeout"
     ),
     "queues": (
@@ -59,6 +66,11 @@ _PAGE_OF_MODULE = {
 }
 
 
+def path_of(page: str) -> str:
+    """Returns the path of a page in `docs/reference/`."""
+    return f"{page}.md" if page == MAIN_PAGE else f"protocol/{page}.md"
+
+
 def messages_on(page: str) -> list[Message]:
     """Returns the messages that a page describes, in order."""
     messages = {message.name: message for message in PUBLIC_MESSAGES if _page_of(message) == page}
@@ -74,7 +86,7 @@ def records_on(page: str) -> list[type]:
 def link_to(shape: type) -> str:
     """Returns a link to the section about a message or record."""
     page = _page_of(MESSAGE_OF[shape]) if shape in MESSAGE_OF else _pages_of_records()[shape]
-    return f"[{shape.__name__}](reference/protocol/{page}.md#{shape.__name__.lower()})"
+    return f"[{shape.__name__}](reference/{path_of(page)}#{shape.__name__.lower()})"
 
 
 def _page_of(message: Message) -> str:
@@ -87,7 +99,7 @@ def _page_of(message: Message) -> str:
 @cache
 def _pages_of_records() -> dict[type, str]:
     """Maps each record to the first page that has a message which uses it."""
-    pages: dict[type, str] = {}
+    pages: dict[type, str] = {Refusal: MAIN_PAGE}
     for page in LEADING_MESSAGES:
         for message in messages_on(page):
             for shape in _with_nested(message.shape, message.reply, message.member):

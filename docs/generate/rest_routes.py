@@ -1,7 +1,6 @@
 """Renders the table of REST routes, `docs/reference/rest-routes.md`."""
 
 from docs.generate.markdown import finish_page
-from docs.generate.protocol_contents import link_to
 from taskq.messages.roles import needed_role_text
 from taskq.registry import MESSAGE_OF, ROUTES
 
@@ -10,7 +9,8 @@ BEGINNING = """\
 
 [The REST guide](guides/rest.md) explains how to use these HTTP endpoints. Every node describes
 their fields at `/openapi.json`. An [API key](operations/keys.md) needs the role in the table, or
-the role `admin`. The last column links to the protocol message behind each route.
+the role `admin`. The last column names the [protocol message](reference/protocol.md)
+behind each route.
 
 | request | what it does | role | message |
 |---|---|---|---|
@@ -26,8 +26,7 @@ def render() -> str:
     rows = []
     for route in sorted(ROUTES, key=lambda route: (route.path, route.method)):
         row = MESSAGE_OF[route.command]
-        link = link_to(route.command)
-        cells = (f"`{route.method} {route.path}`", route.summary, needed_role_text(row), link)
+        cells = (f"`{route.method} {route.path}`", route.summary, needed_role_text(row), row.name)
         rows.append(f"| {' | '.join(cells)} |\n")
     text = BEGINNING + "".join(rows)
     return finish_page(text, "reference/rest-routes.md", source="the registry of messages")

@@ -14,6 +14,11 @@ ROOT = Path(__file__).parents[2]
 INDEX = "docs/README.md"
 # A line of the index that lists a page.
 ITEM = re.compile(r"- \[(?P<name>.+?)\]\((?P<link>.+?)\)(?P<rest>.*)")
+# `make site` writes the pages that are not committed here, at their paths in the site.
+BUILT = ROOT / "build/pages"
+# The built page that lists the other built pages, and the page that they follow in the menu.
+BUILT_INDEX = "docs/reference/protocol/README.md"
+BEFORE_BUILT = "docs/reference/protocol.md"
 FOLDERS = ("bench", "chaos", "cluster", "deploy", "docs", "examples", "taskq", "tests")
 # Made by tools and runs, and not part of the repository.
 GENERATED = {"__pycache__", "node_modules", "reports", "data", "mails"}
@@ -23,7 +28,7 @@ PATH_BOOSTS = {
     "CHANGELOG.md": 0.2,
     "docs/operations/upgrade-notes.md": 0.2,
     "docs/reference/api/": 0.3,
-    "docs/reference/protocol/": 0.2,
+    "docs/reference/protocol": 0.2,
 }
 TAB_BOOSTS = {"Reference": 0.5, "Internals": 0.2}
 
@@ -45,6 +50,25 @@ def menu(index: str) -> Menu:
         elif item := ITEM.match(line):
             group.append({item["name"].replace("`", ""): resolve(INDEX, item["link"])})
     return tabs
+
+
+def with_built_pages(index: str, built_index: str) -> str:
+    """Returns the text of the index, with the built pages added after `BEFORE_BUILT`."""
+    added = [_item("All messages", BUILT_INDEX)]
+    for line in built_index.splitlines():
+        if item := ITEM.match(line):
+            added.append(_item(item["name"], resolve(BUILT_INDEX, item["link"])) + item["rest"])
+    lines = []
+    for line in index.splitlines():
+        lines.append(line)
+        item = ITEM.match(line)
+        if item and resolve(INDEX, item["link"]) == BEFORE_BUILT:
+            lines += added
+    return "\n".join(lines) + "\n"
+
+
+def _item(name: str, page: str) -> str:
+    return f"- [{name}]({posixpath.relpath(page, posixpath.dirname(INDEX))})"
 
 
 def listed(entries: Menu) -> Iterator[str]:

@@ -17,7 +17,7 @@ from mkdocs.structure.pages import Page
 from mkdocs.utils import write_file
 
 from docs.site import contents, llms_txt, redirects, rendering, sources
-from docs.site.contents import INDEX, ROOT
+from docs.site.contents import BUILT, BUILT_INDEX, INDEX, ROOT
 
 log = logging.getLogger("mkdocs.hooks")
 
@@ -38,13 +38,21 @@ def on_config(config: MkDocsConfig) -> None:
     """Takes the menu from the index, and the version from pyproject.toml."""
     for problem in contents.problems():
         log.warning(problem)
-    config.nav = [*contents.menu((ROOT / INDEX).read_text("utf-8")), {"All pages": INDEX}]
+    config.nav = [*contents.menu(_index()), {"All pages": INDEX}]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     config.copyright = f"taskq {project['version']}, {project['license']} license"
 
 
+def _index() -> str:
+    """Returns the list of the site's pages, including those that are not committed."""
+    committed = (ROOT / INDEX).read_text("utf-8")
+    return contents.with_built_pages(committed, (BUILT / BUILT_INDEX).read_text("utf-8"))
+
+
 def on_files(files: Files, config: MkDocsConfig) -> None:
     """Adds all pages, whatever they link to, and the loader of the search worker."""
+    for path in contents.pages(BUILT):
+        files.append(File(path, str(BUILT), config.site_dir, use_directory_urls=False))
     waiting = [*contents.pages(), config.theme["logo"]]
     while waiting:
         path = waiting.pop()
@@ -85,6 +93,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         page.meta["search"] = {"boost": contents.search_boost(path, page.ancestors[-1].title)}
     elif path == INDEX:
         page.meta["search"] = {"exclude": True}  # it would match most queries, and answer none
+        markdown = _index()
     markdown = _with_files(path, markdown).replace("\n<details>", '\n<details markdown="1">')
     for link in rendering.links(markdown):
         target = contents.resolve(path, link)
@@ -119,8 +128,7 @@ def on_post_page(_html: str, page: Page, config: MkDocsConfig) -> None:
 
 def on_post_build(config: MkDocsConfig) -> None:
     """Writes `llms.txt`, and checks that the site has every file that it links to."""
-    index = (ROOT / INDEX).read_text("utf-8")
-    text = llms_txt.render(config.site_name, config.site_description, index)
+    text = llms_txt.render(config.site_name, config.site_description, _index())
     write_file(text.encode(), str(Path(config.site_dir, "llms.txt")))
     for link in sorted(rendering.links(text)):
         if not Path(config.site_dir, link).is_file():

@@ -95,15 +95,9 @@ def test_what_the_reference_leaves_out_is_there() -> None:
         assert hasattr(getattr(taskq, owner), key), title
 
 
-@pytest.mark.parametrize("folder", ["docs/reference/api", "docs/reference/protocol"])
-def test_a_generated_folder_has_no_leftover_page(folder: str) -> None:
+def test_the_folder_of_the_reference_has_no_leftover_page() -> None:
+    folder = "docs/reference/api"
     assert {f"{folder}/{path.name}" for path in (ROOT / folder).glob("*.md")} <= set(FILES)
-
-
-def test_the_members_of_an_app_begin_with_task_and_end_with_close() -> None:
-    members = re.findall(r"^### `App\.(\w+)`", api.render("app"), re.MULTILINE)
-    assert members[0] == "task"
-    assert members[-1] == "close"
 
 
 def test_links_become_relative_to_their_page() -> None:

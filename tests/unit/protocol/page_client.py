@@ -1,6 +1,6 @@
-"""A client that is written only from docs/reference/protocol/, to prove that it is complete.
+"""A client that is written only from the protocol's pages, to prove that they are complete.
 
-It reads the message definitions from the page's tables, and imports nothing from the project.
+It reads the message definitions from their tables, and imports nothing from the project.
 """
 
 import re
@@ -23,14 +23,11 @@ class Table:
 
 
 def read_tables(page: str) -> dict[str, Table]:
-    """Every chapter of the page by its title, with its table of fields if it has one."""
+    """Returns the messages and records of the page by their names."""
     tables: dict[str, Table] = {}
     for chapter in re.split(r"^#{1,3} ", page, flags=re.MULTILINE)[1:]:
         name, _, body = chapter.partition("\n")
-        if name in ("Messages", "Replies and records"):  # most pages have these headings
-            continue
-        assert name not in tables, f"two chapters {name}"
-        table = tables[name] = Table()
+        table = Table()
         if found := re.search(r"^Type 0x(\w\w)", body, re.MULTILINE):
             table.code = int(found[1], 16)
         if found := re.search(r"^Reply: type 0x(\w\w), \[(\w+)\]", body, re.MULTILINE):
@@ -43,6 +40,9 @@ def read_tables(page: str) -> dict[str, Table]:
             if len(cells) == 5 and cells[0].isdigit():
                 assert int(cells[0]) == len(table.fields)
                 table.fields.append((cells[1].strip("`"), cells[2], cells[3].strip("`")))
+        if table.fields or "No fields: " in body:
+            assert name not in tables, f"two chapters {name}"
+            tables[name] = table
     return tables
 
 

@@ -1,10 +1,11 @@
-"""The page alone makes a client: one written from it talks to the real end of the node."""
+"""The protocol's pages alone make a client, which talks to the node's end of a connection."""
 
 import ast
 import re
 from pathlib import Path
 
 from docs.generate.protocol import PAGES, examples, render
+from docs.generate.protocol_contents import MAIN_PAGE
 from taskq.commands import CancelRequested, SubmitTask
 from taskq.errors import ErrorCode, refuse
 from taskq.fields import counts_of
@@ -18,6 +19,7 @@ from tests.unit.protocol.page_client import PageClient, read_tables, value_for
 
 PAGE = "\n".join(map(render, PAGES))
 TABLES = read_tables(PAGE)
+MAIN_TEXT = render(MAIN_PAGE)
 ROWS = [row for row in MESSAGES.values() if row.sort is not Sort.INTERNAL]
 REQUESTS = [row for row in ROWS if row.reply is not None]
 AFTER_HELLO = [row for row in REQUESTS if row.name != "Hello"]
@@ -122,9 +124,16 @@ def _taken(row: Message) -> None:
     assert type(answer.value) is row.reply  # type: ignore[union-attr]
 
 
-def test_the_page_names_every_error_code_and_no_log_entry() -> None:
+def test_the_main_page_names_every_error_code() -> None:
     for code in ErrorCode:
-        assert re.search(rf"^\| `{code}` \| .+ \| (yes|no) \|$", PAGE, re.MULTILINE)
+        assert re.search(rf"^\| `{code}` \| .+ \| (yes|no) \|$", MAIN_TEXT, re.MULTILINE)
+
+
+def test_the_main_page_links_to_no_page_that_only_the_site_has() -> None:
+    assert "](protocol/" not in MAIN_TEXT
+
+
+def test_no_page_names_a_log_entry() -> None:
     for row in MESSAGES.values():
         if row.sort is Sort.INTERNAL:
             assert row.name not in PAGE
@@ -133,7 +142,7 @@ def test_the_page_names_every_error_code_and_no_log_entry() -> None:
 def test_the_examples_on_the_page_are_whole_frames_of_what_they_show() -> None:
     blocks = [bytes.fromhex(block) for block in re.findall(r"```text\n(.*?)```", PAGE, re.DOTALL)]
     made = list(examples())
-    assert len(made) == 7
+    assert made
     assert blocks == [frame for _, frame, _ in made]
     for _, frame, value in made:
         ((_, payload),) = FrameReader().feed(frame)

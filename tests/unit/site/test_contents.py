@@ -20,6 +20,18 @@ def test_headings_are_tabs_and_groups_and_the_first_link_of_an_item_is_its_page(
     ]
 
 
+def test_built_pages_follow_the_protocol_in_the_index() -> None:
+    index = "## Tab\n- [Protocol](reference/protocol.md): frames\n- [Last](last.md)\n"
+    built_index = "# All\n\nRead [this](../protocol.md).\n\n- [Maps](maps.md): keys\n"
+    assert contents.with_built_pages(index, built_index).splitlines() == [
+        "## Tab",
+        "- [Protocol](reference/protocol.md): frames",
+        "- [All messages](reference/protocol/README.md)",
+        "- [Maps](reference/protocol/maps.md): keys",
+        "- [Last](last.md)",
+    ]
+
+
 def test_unlisted_missing_and_repeated_pages_are_named(tmp_path: Path) -> None:
     for name in ("docs/a.md", "deploy/k8s/new.md", "examples/grpc/node_modules/x/README.md"):
         (tmp_path / name).parent.mkdir(parents=True)

@@ -4,7 +4,7 @@ from docs.site import contents, redirects
 
 
 def test_every_redirect_leads_from_a_free_address_to_a_page() -> None:
-    pages = set(contents.pages())
+    pages = {*contents.pages(), contents.BUILT_INDEX}
     assert set(redirects.MOVED.values()) <= pages
     assert not set(redirects.MOVED) & pages
 
