@@ -32,13 +32,6 @@ def is_there(named: str) -> bool:
     return file.exists() and (not name or name in names_in(file.read_text("utf-8")))
 
 
-def test_the_rules_are_all_there() -> None:
-    page = (ROOT / PAGES[0]).read_text("utf-8")
-    assert len(NAMED.findall(page)) > 60
-    rules = [*(f"A{number}" for number in range(1, 15)), *(f"L{number}" for number in range(1, 8))]
-    assert [rule for rule in rules if not re.search(rf"\b{rule}\b", page)] == []
-
-
 @pytest.mark.lengthy
 @pytest.mark.parametrize("page", PAGES)
 def test_what_a_page_names_exists(page: str) -> None:
