@@ -71,15 +71,12 @@ def _table(found: Sequence[Row]) -> list[str]:
         found, key=lambda row: (order.index(row["exercise"]), row["form"] != "kustomize")
     )
     about = {
-        key: ", ".join(sorted({row[key] for row in found}))
-        for key in ("version", "commit", "machine", "kubernetes")
+        key: ", ".join(sorted({row[key] for row in found})) for key in ("machine", "kubernetes")
     }
     load = max(row.get("load_average", 0) for row in found)
     lines = [COLUMNS, ["---"] * len(COLUMNS), *map(_cells, found)]
     return [
-        f"Version {about['version']}, commit {about['commit']},"
-        f" {max(row['when'] for row in found)} UTC; Kubernetes {about['kubernetes']};"
-        f" {about['machine']}; load average up to {load:.0f}.",
+        f"Kubernetes {about['kubernetes']}; {about['machine']}; load average up to {load:.0f}.",
         "",
         *(f"| {' | '.join(cells)} |" for cells in lines),
     ]
