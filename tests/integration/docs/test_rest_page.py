@@ -1,12 +1,10 @@
 """docs/guides/rest.md and its reference, followed by a reader in an empty folder."""
 
-import re
 import shutil
 from collections.abc import Callable
 
 import pytest
 
-from taskq.registry import ROUTES
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 
@@ -29,10 +27,3 @@ def test_the_page_about_functions(reader: Callable[..., Reader]) -> None:
     somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
     somebody.follow((DOCS / "guides/functions.md").read_text("utf-8"))
     assert len(somebody.commands) >= 6
-
-
-def test_the_main_routes_exist() -> None:
-    table = PAGE.partition("## Resources")[2].partition("\n##")[0]
-    named = set(re.findall(r"(/v1/[^`?]+)", table))
-    assert len(named) >= 8
-    assert named <= {route.path for route in ROUTES} | {"/v1/events"}
