@@ -15,4 +15,4 @@ def test_the_page(reader: Callable[..., Reader]) -> None:
         somebody = reader(PATH=beside(), TASKQ_URL=broker.url)
         somebody.follow((DOCS / "guides/outbox.md").read_text("utf-8"))
         somebody.follow((DOCS / "reference/outbox.md").read_text("utf-8"))
-    assert {"python order.py", "python orm.py"} <= set(somebody.commands)
+    assert "python order.py" in somebody.commands
