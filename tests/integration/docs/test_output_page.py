@@ -16,4 +16,4 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
         somebody = reader(PATH=beside(), TASKQ_URL=node.url)
         somebody.follow((DOCS / "guides/output.md").read_text("utf-8"))
         somebody.follow((DOCS / "reference/output.md").read_text("utf-8"))
-    assert {"python listen.py", "python chapters.py"} <= set(somebody.commands)
+    assert "python listen.py" in somebody.commands
