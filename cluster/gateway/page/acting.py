@@ -64,8 +64,7 @@ async def require_role(asker: Asker, shape: type) -> None:
     """Raises Problem if the user may not send a command, before any query that prepares it."""
     role, _ = await asker.rights()  # the role is empty if authentication is off
     command_info = MESSAGE_OF[shape]
-    # A worker's key may submit tasks, but it may not use the web UI.
-    if role and (role == "worker" or not may_send(role, command_info)):
+    if role and not may_send(role, command_info):
         text = f"this action needs the role {command_info.role.value}"
         raise Problem(403, ErrorCode.PERMISSION_DENIED, text)
 

@@ -69,9 +69,8 @@ async def test_what_selects_no_tasks(asked: dict[str, Any]) -> None:
     assert caught.value.status == 400
 
 
-@pytest.mark.parametrize("role", ["viewer", "worker"])
-async def test_a_second_run_needs_the_role_producer(role: str) -> None:
+async def test_a_second_run_needs_the_role_producer() -> None:
     asker = AsyncMock()
-    asker.rights.return_value = (role, "*")
+    asker.rights.return_value = ("viewer", "*")
     with pytest.raises(Problem, match="producer"):
         await run_again(asker, {})

@@ -1,9 +1,12 @@
 """The cookie of the page: it holds the key, and nobody reads it there."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from starlette.requests import Request
 from starlette.responses import Response
 
+from cluster.gateway.http.body import SCOPE_NAME
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.page.session import LIFE_SECS, Logins, key_of
 from cluster.gateway.upstream.login_secrets import secret_of
@@ -74,3 +77,13 @@ def test_who_does_not_come_from_the_page_is_refused() -> None:
 def test_what_can_be_no_key(key: object) -> None:
     with pytest.raises(Problem):
         key_of(key)
+
+
+async def test_a_key_for_workers_is_not_admitted_to_an_action() -> None:
+    logins = node("tq_key")
+    action = request({**OURS, "cookie": cookie_of(logins)})
+    body = AsyncMock()
+    body.admit.return_value.role = "worker"
+    action.scope.update({"method": "POST", SCOPE_NAME: body})
+    with pytest.raises(Problem, match="for workers"):
+        await logins.admit(action)
