@@ -1,7 +1,7 @@
-"""Checks the output of `--json` against the formats that the documentation promises.
+"""Checks the output of `--json` against samples, so that no field is renamed or removed.
 
-Any page under `docs/` may have a section "## Documents", written as in
-`docs/reference/command-line.md`.
+Any page under `docs/` may have samples in a section "## Documents", written as in
+`docs/reference/command-line.md`. The samples of all other commands are in `documents.json`.
 """
 
 import json
@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 DOCS = Path(__file__).parents[3] / "docs"
+_UNPUBLISHED = Path(__file__).with_name("documents.json")
 
 _COMMAND = re.compile(r"`taskq ((?:[a-z]+(?:-[a-z]+)? ?)+)[^`]*`")
 _SAMPLE = re.compile(r"^(`taskq .*\n(?:.+\n)*)\n```json\n((?:.*\n)*?)```", re.M)
@@ -26,7 +27,7 @@ def _documents(text: str) -> Iterator[Any]:
 
 
 def samples() -> dict[str, list[Any]]:
-    """Returns the sample documents of each command, from all pages."""
+    """Returns the sample documents of each command. Those on a page take precedence."""
     pages = (page.read_text("utf-8") for page in sorted(DOCS.rglob("*.md")))
     section = "\n".join(
         page.partition("\n## Documents\n")[2].partition("\n## ")[0] for page in pages
@@ -36,7 +37,7 @@ def samples() -> dict[str, list[Any]]:
         command_list = introduction.partition(":")[0]
         for name in _COMMAND.findall(command_list):
             samples_by_command.setdefault(name.strip(), list(_documents(text)))
-    return samples_by_command
+    return {**json.loads(_UNPUBLISHED.read_text("utf-8")), **samples_by_command}
 
 
 SAMPLES = samples()

@@ -1,4 +1,4 @@
-"""The page about the documents of `--json` names every command, and tells shapes apart."""
+"""Every command has a sample of its `--json` document, and the check tells shapes apart."""
 
 import json
 from typing import Any
@@ -9,7 +9,7 @@ from tests.unit.cli.documented import SAMPLES, check, differences
 from tests.unit.cli.test_every_command import ALL, WITHOUT_JSON
 
 
-def test_every_command_has_its_document_on_the_page() -> None:
+def test_every_command_has_a_sample() -> None:
     assert set(SAMPLES) == set(ALL) - WITHOUT_JSON
 
 
