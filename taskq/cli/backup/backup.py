@@ -17,6 +17,7 @@ from taskq.cli.backup.files import (
     time_text,
 )
 from taskq.cli.backup.restore import bootstrap_backup, restore_backup
+from taskq.cli.backup.salvage import salvage_backup
 from taskq.cli.command import Command, json_option
 from taskq.cli.terminal.output import print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
@@ -116,7 +117,14 @@ def verify_backup(file: str, cluster: str, as_json: bool) -> None:
 
 @click.group(
     "backup",
-    commands=[create_backup, list_backups, verify_backup, restore_backup, bootstrap_backup],
+    commands=[
+        create_backup,
+        list_backups,
+        verify_backup,
+        restore_backup,
+        bootstrap_backup,
+        salvage_backup,
+    ],
 )
 def backup_command() -> None:
     """Take a backup of a running cluster, check it, restore it.

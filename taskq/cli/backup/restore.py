@@ -195,7 +195,7 @@ def _restore(
     with opened(file, cluster) as (_, reader, size):
         if raft_enabled is None:
             raft_enabled = reader.head.member_count > 1
-        with _discarded_on_failure(data_dir.absolute()) as folder, ExitStack() as progress_bar:
+        with discarded_on_failure(data_dir.absolute()) as folder, ExitStack() as progress_bar:
             show_progress = progress_bar.enter_context(size_progress(size))
 
             def confirm(explanation: str) -> bool:
@@ -233,7 +233,7 @@ def _summary(document: dict[str, Any]) -> str:
 
 
 @contextmanager
-def _discarded_on_failure(folder: Path) -> Iterator[Path]:
+def discarded_on_failure(folder: Path) -> Iterator[Path]:
     """Yields `folder`, and removes the partly restored data if the `with` block fails.
 
     A storage error is converted to a Failure with the same message.
