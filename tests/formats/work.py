@@ -1,9 +1,10 @@
 """Fills a cluster with tasks in every state, configured queues, a worker and its claims."""
 
 import time
+from contextlib import suppress
 from typing import Any
 
-from taskq import Client
+from taskq import Client, TaskFailed
 from taskq.commands import (
     CancelTask,
     ClaimTask,
@@ -57,6 +58,8 @@ def do(client: Client) -> None:
         ready = SubmitTask(task_id(number), "aged", "ready", LARGE[: number * 100], number * 10)
         call(ready._replace(headers={"trace": str(number)}, ttl_ms=DAY_MS))
     call(PauseQueue("aged"))
+    move_ahead(client)
+    exceed_total_timeout(client)
     deadline = time.monotonic() + 10
     while set(counts(client)) != STATES:
         assert time.monotonic() < deadline, counts(client)
@@ -81,6 +84,19 @@ def together(client: Client, claim_number: int, numbers: range) -> None:
         submit(client, number, "together", b"")
     claimed = client.call(ClaimTask(WORKER, claim_number, claim_number, ["work"], len(numbers)))
     client.call(TaskResults([TaskResult(*task[:2], True, task.task_id) for task in claimed.tasks]))
+
+
+def move_ahead(client: Client) -> None:
+    """Gives a ready task the highest priority, which is an internal action of level 7."""
+    urgent = client.submit("urgent", b"")
+    assert client.actions.run_now([urgent.id]).done == 1
+
+
+def exceed_total_timeout(client: Client) -> None:
+    """Lets a waiting task run out of time, which makes it a dead letter from level 7 on."""
+    overdue = client.submit("overdue", b"kept for a redrive", total_timeout=0.1)
+    with suppress(TaskFailed):
+        overdue.result(timeout=10)
 
 
 def outcome(client: Client, task: bytes, token: int, name: str) -> None:

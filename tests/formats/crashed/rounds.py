@@ -11,6 +11,8 @@ round before. RECORD is a JSON file that the rounds fill:
 | `leases` | the tokens of the runs that are under way, by id |
 | `app` | the ids of the tasks and workflows of `shop.py`, by their order |
 | `unique` | the ids of the tasks that hold unique keys, by key |
+| `handled` | the ids of dead children whose workflows have handled the failure, by their order |
+| `deleted` | the ids of the children of deleted workflows, by their order |
 | `schedules`, `map`, `lanes` | the names of schedules, the content of a map, the lanes' weights |
 """
 
@@ -19,6 +21,7 @@ import json
 import sys
 import time
 import zlib
+from contextlib import suppress
 from pathlib import Path
 
 import taskq
@@ -34,6 +37,7 @@ DAY_SECS = 86_400
 # From levels 5 and 6, the log and the state keep such a payload in files beside LevelDB.
 LARGE = b"large " * 11_000
 WAIT_SECS = 60
+IDLE_STATES = {TaskState.SCHEDULED, TaskState.COMPLETED, TaskState.DEAD}
 
 
 def described_tasks(client):
@@ -153,6 +157,26 @@ class Round:
         shipped.result(timeout=WAIT_SECS)
         self.wait_for_worker()
 
+    def add_work_of_level_7(self):
+        overdue = self.client.submit("overdue", b"kept for a redrive", total_timeout=0.1)
+        with suppress(taskq.TaskFailed):
+            overdue.result(timeout=WAIT_SECS)
+        self.client.actions.run_now([self.submit("work", b"moved ahead")])
+        self.start(shop.exact, "exact")
+        self.fall_back("handled")
+        self.client.actions.delete([self.fall_back("deleted").id])
+        self.wait_for_worker()
+
+    def fall_back(self, kind):
+        """Runs a workflow whose child dies, and records that child."""
+        order = f"{kind} {self.number}"
+        handle = shop.fallback.submit(order)
+        handle.result(timeout=WAIT_SECS)
+        dead = self.client.tasks(queue=shop.SHOP, state="dead")
+        (child,) = (task for task in dead if self.client.status(task.id).parent == handle.id)
+        self.record.setdefault(kind, {})[order] = child.id.hex
+        return handle
+
     def interrupt_workflow(self):
         handle = self.start(shop.interrupted, "interrupted")
 
@@ -164,7 +188,7 @@ class Round:
     def wait_for_worker(self):
         def is_idle():
             tasks = self.client.call(commands.ListTasks(shop.SHOP, limit=500)).tasks
-            return {task.state for task in tasks} <= {TaskState.SCHEDULED, TaskState.COMPLETED}
+            return {task.state for task in tasks} <= IDLE_STATES
 
         wait_until(is_idle)
         time.sleep(0.5)  # `child_first` may be in its short sleep
@@ -191,6 +215,8 @@ def play(work, is_last):
         work.change_map()
     if LEVEL_MAX >= 3:
         work.add_workflows()
+    if LEVEL_MAX >= 7:
+        work.add_work_of_level_7()
     if LEVEL_MAX >= 3 and is_last:
         work.interrupt_workflow()
 

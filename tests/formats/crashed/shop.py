@@ -9,7 +9,8 @@ Each effect adds a line to the file that SHOP_EFFECTS names, so a repeated one c
 import asyncio
 import os
 import threading
-from datetime import timedelta
+from datetime import date, timedelta
+from decimal import Decimal
 from pathlib import Path
 
 import taskq
@@ -36,6 +37,15 @@ def mail(order: str) -> str:
 @app.task(queue=WAREHOUSE)
 def pack(order: str) -> str:
     return effect("pack", order)
+
+
+@app.task
+def pay_by_card(order: str) -> None:
+    raise taskq.NoRetry(effect("decline", order))
+
+
+def terms_of_sale():  # without an annotation
+    return {17: Decimal("9.90"), "due": date(2027, 1, 31)}
 
 
 def ship_after_the_crash(order: str) -> str:
@@ -78,6 +88,23 @@ if hasattr(app, "workflow"):  # from version 0.3.0
         charging = taskq.step_async("charge", effect, "charge", order)
         results = await asyncio.gather(charging, approved.wait_async(timeout=PATIENCE), child)
         return [*results, await taskq.step_async("ship", effect, "ship", order)]
+
+    @app.workflow
+    def exact(order: str) -> list[str]:
+        """Stores values that keep their types only from level 7 on, and waits for a signal."""
+        payment = taskq.step("charge", effect, "charge", order)
+        terms = taskq.step("terms", terms_of_sale)
+        approver = approved.wait(timeout=PATIENCE)
+        assert terms == terms_of_sale()
+        return [payment, approver, taskq.step("ship", effect, "ship", order)]
+
+    @app.workflow
+    def fallback(order: str) -> None:
+        """Handles the failure of its child, which marks that child from level 7 on."""
+        try:
+            pay_by_card.submit(order).result()
+        except taskq.TaskFailed:
+            taskq.step("invoice", effect, "invoice", order)
 
     @app.workflow
     def interrupted(order: str) -> list[str]:

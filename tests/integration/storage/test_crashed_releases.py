@@ -18,7 +18,7 @@ import pytest
 from chaos.live.alike import differences
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from taskq import Client, commands
+from taskq import Client, TaskqError, commands
 from taskq.levels import LEVEL_FLOOR, LEVEL_MAX, RELEASED_LEVELS
 from taskq.messages.flow import ListLanes
 from tests.formats.archives import unpack_archive
@@ -43,6 +43,9 @@ EFFECTS = {
     "concurrent": ["charge", "pack", "ship"],
     "refunding": ["charge", "refund", "pack", "close"],
     "interrupted": ["charge", "ship"],
+    "exact": ["charge", "ship"],
+    "handled": ["decline", "invoice"],
+    "deleted": ["decline", "invoice"],
 }
 # A workflow that waits for its signal, and is cancelled by the test.
 CANCELLED_TODAY = "unapproved 1"
@@ -53,7 +56,8 @@ class Crash:
 
     def __init__(self, version, name):
         self.stem = KEPT / version / f"crashed-{name}"
-        self.record = json.loads(self.stem.with_suffix(".json").read_text("utf-8"))
+        recorded = json.loads(self.stem.with_suffix(".json").read_text("utf-8"))
+        self.record = {"handled": {}, "deleted": {}} | recorded  # these begin at level 7
         # A version that is being released is not listed yet.
         self.level_today = max(LEVEL_FLOOR, RELEASED_LEVELS.get(version, LEVEL_MAX))
 
@@ -112,6 +116,10 @@ def assert_nothing_is_lost(url, crash):
         wanted = {task: facts for task, facts in record["tasks"].items() if task not in interrupted}
         assert {task: found.get(task) for task in wanted} == wanted
 
+        assert set(found).isdisjoint(record["deleted"].values())
+        for refusal in client.redrive(record["handled"].values()):
+            assert isinstance(refusal, TaskqError)
+
         for key, holder in record["unique"].items():
             assert client.submit("unique", b"", unique=key).id.hex == holder
         assert list(client.schedules) == record["schedules"]
@@ -128,7 +136,8 @@ def assert_work_goes_on(url, crash, home):
         with todays_worker(url, home / "effects"):
             finish_app_tasks(client, record)
     effects = record["effects"] + (home / "effects").read_text("utf-8").splitlines()
-    wanted = [f"{action} {order}" for order in record["app"] for action in effects_of(order)]
+    orders = [*record["app"], *record["handled"], *record["deleted"]]
+    wanted = [f"{action} {order}" for order in orders for action in effects_of(order)]
     assert Counter(effects) == Counter(wanted)
 
 
@@ -175,7 +184,7 @@ def finish_app_tasks(client, record):
     for order, task in orders.items():
         if order == CANCELLED_TODAY:
             client.cancel(task)
-        elif order.startswith(("unapproved", "concurrent")):
+        elif order.startswith(("unapproved", "concurrent", "exact")):
             client.steps.signal(task, "approved", b'"after"')
 
     def statuses():

@@ -14,6 +14,8 @@ from packaging.version import Version
 
 from chaos.live.released import RELEASES
 from cluster.replication.links.build import OWN_BUILD
+from cluster.replication.members import voters
+from cluster.replication.raft.raft import NO_OP, REGULAR
 from cluster.replication.state.applier import Applier
 from cluster.storage.folder.identity import IDENTITY_NAME, decode_identity, encode_identity
 from cluster.storage.log.log_records import Entry
@@ -22,6 +24,7 @@ from taskq.commands import CancelTask, GetCluster, QueryStatus
 from taskq.errors import ErrorCode, refuse
 from taskq.levels import LEVEL_FLOOR, LEVEL_MAX, RELEASED_LEVELS
 from taskq.machine.machine import HANDLERS, Machine
+from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry, encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.results import Done, TaskView
@@ -107,10 +110,17 @@ def replayed(entries: list[Entry]) -> tuple[dict[bytes, bytes], int]:
     machine = Machine(view)
     for index, term, command in entries[1:]:  # entry 1 is the same no-op in every log
         kind = command[:1]
-        assert kind in (b"\0", b"\1"), f"entry {index} of kind {kind!r}"
-        if kind == b"\0":
+        result = None
+        if kind == REGULAR:
             machine.apply(command[1:])
-        applier.applied(index, term, applier.apply(command[1:]) if kind == b"\0" else None)
+            result = applier.apply(command[1:])
+        elif kind == voters.MEMBERS:
+            members = voters.Voters(index, voters.decode_entry(command))
+            view.put(keys.MEMBERS, voters.encode_record(members))
+            applier.set_voters(members)
+        else:
+            assert kind == NO_OP, f"entry {index} of kind {kind!r}"
+        applier.applied(index, term, result)
     return view.values, applier.digests.digest
 
 
@@ -143,7 +153,7 @@ def test_what_is_written_today_is_what_is_kept(tmp_path: Path) -> None:
             CHANGED
         )
         for index, _, command in found_in(NEWEST, name, tmp_path / name).entries:
-            if command[:1] == b"\0":
+            if command[:1] == REGULAR:
                 again = encode_entry(*decode_entry(command[1:]), command[1])
                 assert again == command[1:], f"entry {index}: {CHANGED}"
     kept = json.loads((NEWEST / "wire.json").read_text("utf-8"))
