@@ -64,6 +64,8 @@ LEFT_OUT = (
     "examples/test_index.py",
     # These run in pytest's own process, which imports the release.
     "docs/test_faq.py",
+    "docs/test_job_status_page.py",
+    "testing/test_page.py::test_the_strict_fixture_reports_only_the_test_whose_task_fails",
     "examples/test_orders.py::test_a_cancellation_during_the_charge_refunds_what_was_paid",
     "examples/test_orders.py::test_a_declined_charge_is_not_refunded",
     "examples/test_orders.py::test_a_refunded_order_is_charged_again_before_it_ships",
