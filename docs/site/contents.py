@@ -26,7 +26,7 @@ GENERATED = {"__pycache__", "node_modules", "reports", "data", "mails"}
 # Material's search multiplies a page's score by the boost of its path, or else by that of its tab.
 PATH_BOOSTS = {
     "CHANGELOG.md": 0.2,
-    "docs/operations/upgrade-notes.md": 0.2,
+    "docs/operations/upgrade.md": 0.5,
     "docs/reference/api/": 0.3,
     "docs/reference/protocol": 0.2,
 }
