@@ -5,8 +5,9 @@ convert them to dataclasses with enums, UTC datetimes and UUIDs.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
 from taskq.client.calls.moment import datetime_of
@@ -252,23 +253,23 @@ def state_filter(state: TaskState | str) -> int:
     raise ValueError(f"state: must be one of {', '.join(FILTER_WORDS.values())}, not {state!r}")
 
 
-def task_status(view: TaskView) -> TaskStatus:
-    """Converts the protocol's record of a task to a `TaskStatus`."""
+def task_status(view: TaskView, **details: Any) -> TaskStatus:
+    """Converts the protocol's record of a task. `details` are fields that the record lacks."""
     attempts = tuple(TaskAttempt(**converted(attempt, PYTHON)) for attempt in view.attempts)
     values = converted(view, PYTHON)
     total = values.pop("progress_of")
     values["progress"] = None if view.progress is None else Progress(view.progress, total)
     values["undos"] = tuple(view.undos)
     values["attempts"] = attempts
-    return TaskStatus(**values)
+    return TaskStatus(**values, **details)
 
 
 def task_details(details: TaskDetails) -> TaskStatus:
     """Builds a full `TaskStatus`, including the payload and the reason why the task waits."""
     (view,) = details.tasks
     (cause,) = details.causes
-    return replace(
-        task_status(view),
+    return task_status(
+        view,
         waits=wait_reason(cause, details.wall_ms),
         payload=details.payload,
         payload_hidden=details.payload_hidden,

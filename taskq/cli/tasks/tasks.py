@@ -15,7 +15,7 @@ from taskq.cli import exits
 from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.tasks.filters import filter_flags
-from taskq.cli.tasks.listed_arguments import with_arguments
+from taskq.cli.tasks.listed_arguments import list_views, with_arguments
 from taskq.cli.tasks.suggestions import suggest_searches, suggest_tags
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import (
@@ -33,7 +33,8 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client import Client
 from taskq.client.features.search import FoundTask
-from taskq.client.views import TaskStatus, WaitReason
+from taskq.client.views import TaskStatus, WaitReason, state_filter
+from taskq.commands import ListTasks
 from taskq.functions.failure import first_line
 from taskq.text.visible import visible_line
 
@@ -80,10 +81,12 @@ def tasks_command(client: Client, where: dict[str, Any], newest: bool, **options
         _search(client, where, **options)
         return
     limit = options["limit"]
+    state = state_filter(where["state"]) if "state" in where else None
+    query = ListTasks(where.get("queue"), state, name=where.get("name"), newest=newest)
     # Fetch one extra task to find out whether the list is truncated.
-    tasks = list(client.tasks(**where, limit=limit + 1, newest=newest))
-    has_more = len(tasks) > limit
-    tasks = with_arguments(client, tasks[:limit], args=not options["no_args"])
+    views = list_views(client, query, limit + 1)
+    has_more = len(views) > limit
+    tasks = with_arguments(client, views[:limit], args=not options["no_args"])
     if options["as_json"]:
         print_json({"tasks": ConvertedList(map(task_document, tasks)), "more": has_more})
         return

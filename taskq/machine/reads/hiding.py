@@ -13,14 +13,30 @@ from taskq.machine.store.task import Task
 from taskq.messages.steps import GRAPH_NAME
 
 
+class Hiding:
+    """Judges the tasks of one query, and looks up each of their functions only once."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._by_function: dict[tuple[str, str], bool] = {}  # by queue and name
+
+    def covers(self, task: Task) -> bool:
+        """Returns whether a task's arguments, log, values and step results are hidden."""
+        if HIDE_ARGS_HEADER in task.headers:
+            return True
+        given_options = task.headers.get(MARK_HEADER)
+        if given_options is None or "hide_args" in given_options.split():
+            return False
+        function = (task.queue, task.name)
+        hides = self._by_function.get(function)
+        if hides is None:
+            hides = self._by_function[function] = bool(self._state.ask("hides", task))
+        return hides
+
+
 def is_hidden(state: State, task: Task) -> bool:
-    """Returns whether a task's arguments, log, values and step results are hidden."""
-    if HIDE_ARGS_HEADER in task.headers:
-        return True
-    given_options = task.headers.get(MARK_HEADER)
-    if given_options is None or "hide_args" in given_options.split():
-        return False
-    return bool(state.ask("hides", task))
+    """Works like `Hiding.covers` for a single task."""
+    return Hiding(state).covers(task)
 
 
 def is_plan_with_named_parts(task: Task, payload: bytes) -> bool:

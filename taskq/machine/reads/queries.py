@@ -38,7 +38,7 @@ from taskq.machine.live.scope import KeyScope, asked_queue, covered_names, cover
 from taskq.machine.live.state import State
 from taskq.machine.reads.activity import oldest_ready_ms
 from taskq.machine.reads.causes import causes_of, due_wall_ms
-from taskq.machine.reads.hiding import is_hidden, is_plan_with_named_parts
+from taskq.machine.reads.hiding import Hiding, is_plan_with_named_parts
 from taskq.machine.reads.refusals import Refusals
 from taskq.machine.records import keys
 from taskq.machine.records.due import SPARED
@@ -129,7 +129,7 @@ def describe_task(
     task = state.tasks.load(command.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
-    arguments = _arguments_of(state, task, command.payload_size_max)
+    arguments = _arguments_of(state, Hiding(state), task, command.payload_size_max)
     causes = causes_of(state, [task], scope, _AHEAD_COUNT_MAX)
     view = _whole_view(state, task, None, scope)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
@@ -153,15 +153,17 @@ def list_arguments(
     state: State, command: ListArguments, scope: KeyScope | None = None
 ) -> ArgumentList:
     """Returns the payloads and terms of those tasks that exist."""
-    tasks = map(state.tasks.load, command.task_ids)
+    tasks = state.tasks.load_many(command.task_ids)
     visible = [task for task in tasks if task is not None and covers(scope, task.queue)]
-    return ArgumentList([_arguments_of(state, task, command.payload_size_max) for task in visible])
+    hiding = Hiding(state)
+    size_max = command.payload_size_max
+    return ArgumentList([_arguments_of(state, hiding, task, size_max) for task in visible])
 
 
-def _arguments_of(state: State, task: Task, payload_size_max: int) -> TaskArguments:
+def _arguments_of(state: State, hiding: Hiding, task: Task, payload_size_max: int) -> TaskArguments:
     """Returns what queries may show of a task's payload and terms."""
-    hidden = is_hidden(state, task) or (task.name == GRAPH_NAME and _hides_plan(state, task))
-    payload = shown_payload(state, task) if payload_size_max else None
+    hidden = hiding.covers(task) or (task.name == GRAPH_NAME and _hides_plan(state, task))
+    payload = shown_payload(state, hiding, task) if payload_size_max else None
     if payload:
         payload = payload[:payload_size_max]
     # The terms are the task's optional settings, such as its unique key.
@@ -173,9 +175,9 @@ def _arguments_of(state: State, task: Task, payload_size_max: int) -> TaskArgume
     return TaskArguments(task.id, payload, hidden, write_terms(terms))
 
 
-def shown_payload(state: State, task: Task) -> bytes | None:
+def shown_payload(state: State, hiding: Hiding, task: Task) -> bytes | None:
     """Returns a task's payload, or None if it is hidden or was deleted when the task ended."""
-    if not has_payload(task) or is_hidden(state, task):
+    if not has_payload(task) or hiding.covers(task):
         return None
     payload = state.tasks.payload_of(task)
     return None if is_plan_with_named_parts(task, payload) else payload

@@ -194,8 +194,12 @@ class TaskStore:
 
     def load_many(self, ids: list[bytes]) -> list[Task | None]:
         """Loads up to `HEADS_AT_ONCE` tasks in one batch. A missing task gives None."""
-        heads = self._read(ids)
-        return [heads.get(task_id) or self.load(task_id) for task_id in ids]
+        tasks = [self._in_memory(task_id) or self._rows.cached(task_id) for task_id in ids]
+        unread = [index for index, task in enumerate(tasks) if task is None]
+        heads = self._read_heads([ids[index] for index in unread])
+        for index in unread:
+            tasks[index] = heads.get(ids[index]) or self._read_stored(ids[index])
+        return tasks
 
     def _read(self, ids: list[bytes]) -> dict[bytes, Task]:
         """Reads the heads of the tasks that are not in memory."""

@@ -9,7 +9,7 @@ Hidden payloads are not read. Otherwise the end of a page could reveal what they
 from collections.abc import Mapping
 
 from taskq.machine.live.state import State
-from taskq.machine.reads.hiding import is_hidden
+from taskq.machine.reads.hiding import Hiding
 from taskq.machine.reads.queries import has_payload
 from taskq.machine.reads.search.clues import Clues
 from taskq.machine.store.task import Task
@@ -18,7 +18,9 @@ from taskq.messages.steps import GRAPH_NAME
 from taskq.text.call import CELERY_ID_HEADER
 
 
-def sift(state: State, clues: Clues, tasks: list[Task | None]) -> tuple[list[bool], int]:
+def sift(
+    state: State, hiding: Hiding, clues: Clues, tasks: list[Task | None]
+) -> tuple[list[bool], int]:
     """Returns whether each task may contain the needle, and the number of bytes that were read."""
     are_possible = [False] * len(tasks)
     texts: list[bytes] = []
@@ -28,7 +30,7 @@ def sift(state: State, clues: Clues, tasks: list[Task | None]) -> tuple[list[boo
     for index, task in enumerate(tasks):
         if task is None:
             continue
-        shows_payload = task.payload_size > 0 and has_payload(task) and not is_hidden(state, task)
+        shows_payload = task.payload_size > 0 and has_payload(task) and not hiding.covers(task)
         labels = _labels_of(task)
         # Attempts have records of their own, and tags have escapes of their own.
         if task.history_size or "\\" in labels or (shows_payload and not _has_plain_payload(task)):

@@ -21,7 +21,7 @@ from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import attempt_end, due_wall_ms
 from taskq.machine.reads.failures import last_failure
-from taskq.machine.reads.hiding import is_hidden
+from taskq.machine.reads.hiding import Hiding
 from taskq.machine.reads.queries import (
     ended_attempts,
     has_payload,
@@ -164,7 +164,7 @@ def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRo
         is_stopping(task),
         walk.reason_of(task),
         payload,
-        is_withheld or is_hidden(state, task),
+        is_withheld or walk.hiding.covers(task),
         bool(task.steps & SUSPENDED),
         task.steps > 0 and is_stopped(state, task),
     )
@@ -175,6 +175,7 @@ class _Walk:
 
     def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
         self.plan = Plan(state, wanted, scope)
+        self.hiding = Hiding(state)
         self.after: bytes | None = None  # the cursor for the next page, or None on the last page
         self.seen = 0  # the number of examined tasks that the client may see
         self.partly_searched = 0  # non-matching tasks whose payloads were too large to search fully
@@ -241,7 +242,7 @@ class _Walk:
         fitting = [task if task and self._matches_attributes(task) else None for task in tasks]
         if self._needle is None:
             return [task is not None for task in fitting]
-        are_possible, size = sift(self._state, self._needle.clues, fitting)
+        are_possible, size = sift(self._state, self.hiding, self._needle.clues, fitting)
         self._bytes_left -= size
         return are_possible
 
@@ -360,7 +361,7 @@ class _Walk:
 
     def payload_of(self, task: Task) -> bytes | None:
         """Returns the current task's payload, or None if it is hidden or has been deleted."""
-        payload = shown_payload(self._state, task)
+        payload = shown_payload(self._state, self.hiding, task)
         if payload:
             # A small payload needs no read of its own, unless it was kept after its task's end.
             is_inline = len(payload) <= CONTENT_SIZE_IN_HEAD and task.state not in ENDED_STATES

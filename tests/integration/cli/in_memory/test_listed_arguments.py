@@ -7,6 +7,7 @@ import pytest
 
 from taskq.cli.tasks import listed_arguments
 from taskq.client import Client
+from taskq.commands import ListTasks
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.messages.search import ARGUMENTS_COUNT_MAX
 from taskq.testing import Broker
@@ -50,16 +51,16 @@ def test_a_listing_agrees_with_the_statuses(
 def test_an_older_cluster_gives_the_same_listing(
     taskq: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse(*_: object) -> None:
+    def refuse(*_: object) -> None:
         raise InvalidRequest(ErrorCode.UNKNOWN_MESSAGE.value, "too old")
 
     expected = listed(taskq)
-    monkeypatch.setattr(listed_arguments, "_ask_all", refuse)
+    monkeypatch.setattr(listed_arguments, "ask_together", refuse)
     assert listed(taskq) == expected
 
 
 def test_a_task_that_was_deleted_meanwhile_shifts_no_arguments(client: Client) -> None:
-    tasks = list(client.tasks())
-    client.actions.delete([tasks[3].id])
-    completed = listed_arguments.with_arguments(client, tasks, args=True)
+    views = listed_arguments.list_views(client, ListTasks(), limit=10)
+    client.actions.delete([views[3].task_id])
+    completed = listed_arguments.with_arguments(client, views, args=True)
     assert [task.payload for task in completed[3:6]] == [None, b"kept", b"0"]

@@ -128,7 +128,7 @@ def test_random_searches_find_the_same_tasks_without_the_sieve(seed, monkeypatch
     cluster = random_cluster(chance)
     searches = [(random_needle(chance), chance.choice([None, Scope("q1")])) for _ in range(25)]
     sifted = [outcome_of(cluster, *search) for search in searches]
-    monkeypatch.setattr(walk, "sift", lambda state, clues, tasks: (list(map(bool, tasks)), 0))
+    monkeypatch.setattr(walk, "sift", lambda *given: (list(map(bool, given[-1])), 0))
     monkeypatch.setattr(Clues, "may_be_in", lambda self, data: True)
     assert sifted == [outcome_of(cluster, *search) for search in searches]
     assert any(found for found, _, _ in sifted)
