@@ -19,23 +19,29 @@ def page(results: Mapping[str, list[Row]], version: str) -> str:
     """Returns the page for the rows in `results`, by file, that count for `version`.
 
     A development version keeps the figures of earlier ones until they are measured again, so its
-    page names the version of each figure.
+    page says which parts it has measured itself.
     """
     is_release = release_of(version) == version
     lines: list[tuple[str, Line]] = []
-    used, missing = [], []
+    used: list[Row] = []
+    current: list[str] = []
+    missing: list[str] = []
     for part in PARTS:
         if part.lines is None:
             continue
         if rows := part.rows(results, version):
-            name = part.name if is_release else f"{part.name} ({_versions(rows)})"
-            lines += [(name, measured) for measured in part.lines(*rows)]
+            lines += [(part.name, measured) for measured in part.lines(*rows)]
             used += rows
+            if all(row["version"] == version for row in rows):
+                current.append(f"`{part.name}`")
         else:
             missing.append(f"`{part.name}`")
     blocks = [
         f"# Benchmarks of taskq {version if is_release or not used else _versions(used)}",
         _wrapped(provenance(used)) if used else "",
+        _wrapped(f"Only these parts were measured on {version}: {', '.join(current)}.")
+        if current and not is_release and _versions(used) != version
+        else "",
         _wrapped(
             "Unless a line says otherwise, three nodes sync every write, payloads have 100 bytes,"
             " and servers and clients share the machine. [README](README.md) has the"

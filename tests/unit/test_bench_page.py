@@ -79,12 +79,13 @@ def test_only_results_of_the_version_are_shown(version: str, is_shown: int) -> N
 def test_a_development_version_shows_a_figure_until_it_is_measured_again() -> None:
     released = {"listing": [LISTING]}
     kept = page(released, "1.3.0.dev0")
-    assert kept.replace("listing (1.2.0)", "listing") == page(released, "1.2.0")
+    assert kept == page(released, "1.2.0")
     newer = {**load("batches of 100", 222), "version": "1.3.0.dev0", "when": "2027-02-01 10:00"}
     text = page({**released, "results": [newer]}, "1.3.0.dev0")
     assert text.startswith("# Benchmarks of taskq 1.2.0 and 1.3.0.dev0\n")
-    assert "| 12 ms | listing (1.2.0) |" in text
-    assert "batches of 100 | 222 tasks/s | loads (1.3.0.dev0) |" in text
+    assert "| 12 ms | listing |" in text
+    assert "Only these parts were measured on 1.3.0.dev0: `loads`." in text
+    assert "batches of 100 | 222 tasks/s | loads |" in text
 
 
 def test_every_load_of_make_bench_is_shown() -> None:
