@@ -11,15 +11,13 @@ from pathlib import Path
 
 from cluster.replication.offline.alone import entries_alone, identity_alone, stand_ins
 from cluster.replication.offline.at_most_once import DueTaskSearch
-from cluster.replication.offline.restoring import ACT
+from cluster.replication.offline.restoring import ACT, copy_state
 from cluster.replication.raft.raft import REGULAR
-from cluster.storage.errors import FolderRefused
 from cluster.storage.folder.rights import writing_privately
 from cluster.storage.offline.new_folder import NewFolder
 from taskq.backup.contents import Contents
 from taskq.backup.file_format import BackupReader
 from taskq.backup.lost_tasks import LostTaskSearch, Selection
-from taskq.levels import LEVEL_MAX, LEVEL_MIN
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.store.task import Task
 
@@ -52,17 +50,7 @@ def salvage(
 
     contents = Contents(take_record, take_task)
     with closing(NewFolder(path, ACT)) as folder, writing_privately(path):
-        state = folder.begin_state(head.index, head.terms, head.digest)
-        for chunk in reader.chunks():
-            contents.add(chunk)
-            state.add(chunk)
-            on_progress(reader.size)
-        contents.check()
-        if not LEVEL_MIN <= contents.level <= LEVEL_MAX:
-            raise FolderRefused(
-                f"the backup has feature level {contents.level}, and this version supports levels"
-                f" {LEVEL_MIN} to {LEVEL_MAX}: use the version that created it, or a newer one"
-            )
+        copy_state(reader, folder, contents, on_progress)
         selection = select()
         _, last_term = head.terms
         term = last_term + 1
