@@ -58,8 +58,9 @@ if TYPE_CHECKING:
     from celery.result import AsyncResult
 
 # The minimum TTL of a chord's keys, even if results expire sooner. The keys are deleted when the
-# chord ends.
-CHORD_SECONDS_MIN = 7 * 86_400
+# chord ends. A member may become a dead letter after a week of attempts, and can then be redriven
+# for the default of `persistence.dead_letter_retention_days`.
+CHORD_SECONDS_MIN = (7 + 30) * 86_400
 # Limits on how long the server holds a query for results. Between two queries, Celery checks
 # whether a parent task has failed.
 _WAIT_SECONDS_MIN = 0.1

@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
+from cluster.config.groups import Persistence
 from taskq import Client, ConnectionFailed
+from taskq.testing import Broker
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
 
 
@@ -105,6 +107,17 @@ def test_a_member_that_runs_twice_counts_once(app: Any, connection: Any) -> None
     for index in (0, 0, 2):
         app.backend.on_chord_part_return(member(app, index), "SUCCESS", index)
     assert bodies(connection) == [[0, 2, 10]]
+
+
+def test_a_chord_waits_for_a_member_as_long_as_a_dead_letter_is_kept() -> None:
+    days_until_death = 6
+    days = days_until_death + Persistence().dead_letter_retention_days
+    with Broker() as broker, make_app(broker.url) as app, app.connection_for_read() as connection:
+        app.backend.set_chord_size("group", 2)
+        app.backend.on_chord_part_return(member(app, 0), "SUCCESS", "early")
+        broker.advance(days * 86_400)
+        app.backend.on_chord_part_return(member(app, 1), "SUCCESS", "redriven")
+        assert bodies(connection) == [["early", "redriven"]]
 
 
 @pytest.mark.parametrize("step", ["backend.Backend._body_arguments", "backend._Chord.forget"])
