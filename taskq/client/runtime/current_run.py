@@ -139,6 +139,10 @@ class WorkflowRun(Protocol):
     def step_count(self) -> int:
         """How many steps its code has reached."""
 
+    @property
+    def has_running_step(self) -> bool:
+        """Whether the function of one of its steps is running."""
+
     def final[Error: BaseException](self, error: Error) -> Error:
         """Marks an error as permanent, so that the workflow is not retried. Returns the error."""
 
@@ -156,6 +160,8 @@ current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 current_workflow: ContextVar[WorkflowRun | None] = ContextVar("taskq_current_workflow")
 # Set in a call that the code of a workflow has passed to a thread pool.
 workflow_of_pool_call: ContextVar[WorkflowRun] = ContextVar("taskq_workflow_of_pool_call")
+# Set in a thread that the code of a workflow has started.
+workflow_of_thread: ContextVar[WorkflowRun] = ContextVar("taskq_workflow_of_thread")
 
 
 def capacity_wait_seconds(seconds: float, retry_full: bool = False) -> float:
@@ -208,23 +214,34 @@ def refuse_in_workflow(caller: str) -> None:
     if run is not None:
         text = f"{caller}() would submit again in each run of a workflow; use children, or a step"
         raise run.final(RuntimeError(text))
-    refuse_in_pool_of_workflow(caller)
+    refuse_in_thread_of_workflow(caller)
 
 
-def refuse_in_pool_of_workflow(caller: str) -> None:
-    """Stops a workflow that submits in a thread pool, outside of a step. Raises RuntimeError.
+def refuse_in_thread_of_workflow(caller: str) -> None:
+    """Stops a workflow that submits in another thread, outside of a step. Raises RuntimeError.
 
     The run itself fails, because the workflow might never look at the call's exception. If it is
     too late for that, the submit proceeds, so that no task is lost in silence.
     """
-    run = workflow_of_pool_call.get(None)
+    run = workflow_of_pool_call.get(None) or _workflow_served_by_thread()
     if run is None or (run.is_halted and run.failure is None):
         return
     has_failed = run.failure is not None
     error = RuntimeError(
         f"{caller}() in a thread would submit again in each run of a workflow. Submit children in "
-        "the workflow's own code, or move the thread pool into a step. Then redrive the task."
+        "the workflow's own code, or move the thread or pool into a step. Then redrive the task."
     )
     run.fail(run.final(error))
     if has_failed or not run.is_concluded:
         raise error
+
+
+def _workflow_served_by_thread() -> WorkflowRun | None:
+    """Returns the run that has started this thread, as long as the run's own code is running.
+
+    The thread may be a library's, which goes on to serve steps and other tasks.
+    """
+    run = workflow_of_thread.get(None)
+    if run is None or run.is_concluded or run.has_running_step:
+        return None
+    return run

@@ -1,7 +1,10 @@
 """A workflow stops at a submit that cannot be right, and continues once its code is corrected."""
 
 import asyncio
+import queue
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -47,7 +50,7 @@ def test_a_submit_in_a_pool_must_move_into_a_step(
 
     handle = order.submit()
     broker.run(app)
-    assert "move the thread pool into a step" in error_of(handle)
+    assert "move the thread or pool into a step" in error_of(handle)
     assert shop.calls == ["charge"]
 
     @deploy(app, "order")
@@ -94,6 +97,72 @@ def test_a_pool_that_a_workflow_has_computed_in_still_submits_for_steps(
         order.submit()
         broker.run(app, replay=True)
     assert shop.calls == ["ann"]
+
+
+@pytest.mark.parametrize("way", ["task", "client"])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_submit_in_a_thread_must_move_into_a_step(
+    app: taskq.App, broker: Broker, shop: Shop, way: str, is_async: bool
+) -> None:
+    submit = {
+        "task": lambda: shop.mail.submit("ann"),
+        "client": lambda: app.client.submit("default", b'{"args":["ann"]}', name="mail"),
+    }[way]
+
+    def submit_quietly() -> None:
+        with suppress(RuntimeError):
+            submit()
+
+    def mail_in_thread() -> None:
+        thread = threading.Thread(target=submit_quietly)
+        thread.start()
+        thread.join()
+
+    async def mail_in_coroutine() -> None:
+        mail_in_thread()
+
+    handle = app.workflow(name="order")(mail_in_coroutine if is_async else mail_in_thread).submit()
+    broker.run(app)
+    assert "move the thread or pool into a step" in error_of(handle)
+    assert shop.calls == []
+
+    @deploy(app, "order")
+    def corrected() -> None:
+        taskq.step("mail", mail_in_thread)
+
+    app.client.redrive([handle.id])
+    broker.run(app, replay=True)
+    assert handle.result(0) is None
+    assert shop.calls == ["ann"]
+
+
+def test_a_background_thread_that_a_workflow_has_started_submits_for_steps_and_other_callers(
+    app: taskq.App, broker: Broker, shop: Shop
+) -> None:
+    names: queue.Queue[str] = queue.Queue()
+
+    def serve() -> None:
+        for _ in range(2):
+            try:
+                shop.mail.submit(names.get())
+            finally:
+                names.task_done()
+
+    def mail(name: str) -> None:
+        names.put(name)
+        names.join()
+
+    @app.workflow
+    def order() -> None:
+        threading.Thread(target=serve, daemon=True).start()
+        taskq.step("mail", mail, "ann")
+
+    handle = order.submit()
+    broker.run(app)
+    mail("bob")
+    broker.run(app)
+    assert handle.result(0) is None
+    assert shop.calls == ["ann", "bob"]
 
 
 @pytest.mark.parametrize("has_submitted", [False, True])
