@@ -41,6 +41,9 @@ from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ProtocolError
 from taskq.primitives.signatures import set_signature, signature_of
 
+# Sends a request, and returns its reply.
+type Send = Callable[[Any], Awaitable[Any]]
+
 # The number of records that a listing requests per page.
 PAGE_COUNT = 500
 

@@ -4,6 +4,8 @@ A client sends `ActOnTasks` with either ids or a filter. The matching tasks depe
 API key, but log entries carry no API keys. The leader therefore selects the tasks first, and
 proposes `ActOnIds` commands in batches. These commands skip tasks that have changed since the
 selection.
+
+The leader also chooses the order of the ids, which matters for a redrive (`_in_redrive_order`).
 """
 
 from collections.abc import Callable
@@ -13,6 +15,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.machine.rules.actions import is_later, not_found, version_of
+from taskq.machine.store.task import Task
 from taskq.messages.actions import (
     ACT_COUNT_MAX,
     Acted,
@@ -22,6 +25,7 @@ from taskq.messages.actions import (
     InternalAction,
 )
 from taskq.messages.search import Filter, SearchPage, SearchTasks, filter_of
+from taskq.messages.terms import REPLACE
 
 _NO_FILTER = Filter()
 
@@ -44,6 +48,29 @@ def why_invalid(command: ActOnTasks) -> Refusal | None:
     else:
         text = "no tasks are selected: give task_ids or a filter, or set all_tasks"
     return refuse(ErrorCode.INVALID_REQUEST, text)
+
+
+def _in_redrive_order(machine: Machine, ids: list[bytes]) -> list[bytes]:
+    """Sorts the tasks of a redrive, oldest first.
+
+    Tasks with one unique key that replaces or debounces are the exception. The newest goes first,
+    and takes the key. The others follow it directly, and so are refused.
+    """
+    tasks = [task for task in map(machine.state.tasks.load, ids) if task is not None]
+    tasks.sort(key=lambda task: (task.submitted_wall, task.id), reverse=True)
+    # The ids by key, or else by id. Both the groups and the tasks in each are newest first.
+    groups: dict[object, list[bytes]] = {}
+    for task in tasks:
+        groups.setdefault(_replacing_key(task) or task.id, []).append(task.id)
+    ordered = [task_id for group in reversed(groups.values()) for task_id in group]
+    return list(dict.fromkeys(ordered + ids))  # The missing tasks come last.
+
+
+def _replacing_key(task: Task) -> tuple[str, str] | None:
+    terms = task.terms
+    if terms is None or (terms.on_conflict != REPLACE and not terms.debounce_ms):
+        return None
+    return task.queue, terms.unique
 
 
 class TaskSelection:
@@ -83,6 +110,8 @@ class TaskSelection:
             )
             if not self._ids:
                 return self._search(machine, self._answer)
+            if command.action == Action.REDRIVE:
+                self._ids = _in_redrive_order(machine, self._ids)
         while self._ids:
             batch = self._ids[:ACT_COUNT_MAX]
             self._ids = self._ids[ACT_COUNT_MAX:]
@@ -150,8 +179,12 @@ class TaskSelection:
         rows = [row for row in page.tasks if not is_later(row.submitted_wall_ms, as_of, now)]
         if not rows:
             return self._answer
-        versions = [version_of(row.state, row.attempt) for row in rows]
-        return self._entry([row.task_id for row in rows], versions if self._by_state else [])
+        version_by_id = {row.task_id: version_of(row.state, row.attempt) for row in rows}
+        ids = list(version_by_id)
+        if command.action == Action.REDRIVE:
+            ids = _in_redrive_order(machine, ids)
+        versions = [version_by_id[task_id] for task_id in ids]
+        return self._entry(ids, versions if self._by_state else [])
 
     def _entry(self, ids: list[bytes], versions: list[int]) -> ActOnIds:
         command = self._command

@@ -145,7 +145,9 @@ class ActOnTasks(NamedTuple):
     `cancel` ends waiting tasks, and asks running tasks to stop.
 
     `redrive` makes dead tasks ready again. It also applies to cancelled and expired tasks whose
-    arguments were kept.
+    arguments were kept. The tasks of one request return oldest first, and a unique key that
+    replaces or debounces goes to the newest. A filter's pages begin with the newest 200 tasks. To
+    keep the order of more, find them with SearchTasks, and send their ids oldest first.
 
     `delete` removes tasks that are not running. Waiting tasks are cancelled first. From feature
     level 7 on, a workflow's descendants are removed too, once they have ended.

@@ -3,7 +3,7 @@
 Such a redrive may withdraw a cancellation, which the cluster allows without comment.
 """
 
-from taskq.client.features.acting import Send
+from taskq.client.core import Send
 from taskq.client.views import task_details
 from taskq.commands import DescribeTask
 from taskq.errors import ErrorCode, NotFound, RequestRefused

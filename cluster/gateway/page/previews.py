@@ -4,11 +4,12 @@ from collections.abc import Mapping
 from typing import Any
 from uuid import UUID
 
-from cluster.gateway.page.asking import Asker, Params, cursor_of, cursor_text, id_of
+from cluster.gateway.page.asking import Asker, Params, cursor_of, cursor_text, id_of, number_of
 from cluster.gateway.page.known_names import known_names
 from cluster.gateway.page.offers import previews_of, retriable_instead, workflows_instead
 from cluster.gateway.page.search import Scan, filter_from
 from cluster.gateway.page.skips import explained_skips
+from taskq.client.features.redrive_order import read_arguments, replacing_key
 from taskq.messages.actions import ACT_COUNT_MAX, Action, Intent
 from taskq.messages.search import SearchTasks
 from taskq.results import FINAL_STATES, TaskState, TaskView
@@ -46,6 +47,24 @@ async def preview(asker: Asker, params: Params) -> dict[str, object]:
         "instead": list((await workflows_instead(asker, previews)).values()),
         "after": cursor_text(after),
     }
+
+
+async def redrive_keys(asker: Asker, params: Params) -> dict[str, object]:
+    """Lists one page of a filter's tasks, newest first, for `parts/redrive_order.js`.
+
+    Each task is its id and its `replacing_key`. Tasks submitted after `as_of` are left out.
+    """
+    query = SearchTasks(**filter_from(params)._asdict(), limit=ACT_COUNT_MAX, payload_size_max=0)
+    page = await asker.act(query._replace(after=cursor_of(params.get("after"))))
+    as_of = number_of(params.get("as_of"), page.wall_ms)
+    rows = [row for row in page.tasks if not as_of < row.submitted_wall_ms <= page.wall_ms]
+    arguments = await read_arguments(asker.act, [row.task_id for row in rows])
+    tasks = [
+        (str(UUID(bytes=row.task_id)), replacing_key(row.queue, arguments[row.task_id]))
+        for row in rows
+        if row.task_id in arguments
+    ]
+    return {"tasks": tasks, "after": cursor_text(page.after)}
 
 
 async def refusals(
@@ -106,4 +125,8 @@ def _redrives_from_steps(
 
 
 # The scans with which dialogs prepare their questions.
-DIALOG_SCANS: dict[str, Scan] = {"preview": preview, "known_names": known_names}
+DIALOG_SCANS: dict[str, Scan] = {
+    "preview": preview,
+    "known_names": known_names,
+    "redrive_keys": redrive_keys,
+}

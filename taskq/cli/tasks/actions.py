@@ -211,7 +211,7 @@ def redrive_command(
     id_count = len(selection_options["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
     tasks = _selection(client, **selection_options)
-    outcome = verbs.redrive(client, tasks, rewind, yes=yes, oldest_first=rewind is not None)
+    outcome = verbs.redrive(client, tasks, rewind, yes=yes)
     _report_and_exit(outcome, as_json)
 
 

@@ -267,7 +267,7 @@ def redrive_dead(
     id_count = len(chosen["ids_or_prefixes"])
     rewind = rewind_of(step, from_start=from_start, keep_keys=keep_keys, id_count=id_count)
     tasks = _selection(client, **chosen)
-    _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True, oldest_first=True), as_json)
+    _report_and_exit(verbs.redrive(client, tasks, rewind, yes=True), as_json)
 
 
 @dead_command.command("delete")

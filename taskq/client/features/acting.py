@@ -1,22 +1,24 @@
 """Carries out actions on tasks, for the client, the command line and the web UI.
 
 `selecting` builds the request for a selection. `act` sends it page by page, and adds the replies to
-a `Tally`. The web UI sends one page for each request of the browser, with `act_on_page`.
+a `Tally`. The web UI sends one page for each request of the browser, with `act_on_page`. A redrive
+first puts its tasks in order (`redrive_order.py`), and is sent by `redrive_in_order`.
 
 The cluster applies the rules (`taskq/machine/rules/actions.py`). A redrive from a step is in
 `taskq/workflows/redriving.py`, because it has to read the workflow's steps.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Unpack
+from typing import Unpack
 from uuid import UUID
 
 from taskq.client.calls.moment import wall_ms
-from taskq.client.core import next_page
+from taskq.client.core import Send, next_page
 from taskq.client.display.notation import STATE_WORDS
+from taskq.client.features.redrive_order import RedriveOrder
 from taskq.client.features.search import TaskFilter, filter_fields
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.read_ahead import forget_fetched
@@ -25,9 +27,6 @@ from taskq.errors import ErrorCode
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, SkipReason
 from taskq.messages.child_marks import MARKS
 from taskq.results import ONLY_SUSPENDED
-
-# Sends a request, and returns its reply.
-type Send = Callable[[Any], Awaitable[Any]]
 
 # The reasons for which a redrive skips a child whose workflow has dealt with its failure.
 MARK_REASONS = frozenset(mark.skip_reason for mark in MARKS)
@@ -109,6 +108,16 @@ async def act(send: Send, command: ActOnTasks, tally: Tally, *, is_chosen: bool 
             return
         # Keep the first page's cutoff time, so that later pages exclude newly submitted tasks.
         command = next_page(command, page.after)._replace(as_of_wall_ms=page.as_of_wall_ms)
+
+
+async def redrive_in_order(
+    send: Send, order: RedriveOrder, add: Callable[[Acted], object], *, is_chosen: bool = False
+) -> None:
+    """Redrives the tasks, and passes the result of each page to `add`. See `act_on_page`."""
+    for request in order.requests():
+        add(await act_on_page(send, request, is_chosen=is_chosen))
+    for page in order.outdated_pages():
+        add(page)
 
 
 async def act_on_page(send: Send, command: ActOnTasks, *, is_chosen: bool = False) -> Acted:

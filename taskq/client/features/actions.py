@@ -16,25 +16,27 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration
 from taskq.client.calls.refusals import doubted
-from taskq.client.core import ClientPart, Core, blocking
+from taskq.client.core import ClientPart, Core, Send, blocking
 from taskq.client.features.acting import (
     CODE_OF_REASON,
     MARK_REASONS,
-    Send,
     Tally,
     act,
     act_on_page,
     empty_queue,
+    redrive_in_order,
     selecting,
 )
+from taskq.client.features.redrive_order import order_of
 from taskq.client.features.search import TaskFilter
 from taskq.client.handle import BlockingClient
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.views import CancelStatus
 from taskq.commands import CancelTask, QueryStatus
 from taskq.errors import ErrorCode, NotFound, QueueFull, Refusal, TaskqError, as_exception
-from taskq.messages.actions import ACT_COUNT_MAX, Action, SkippedTask, StopWorker
+from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, SkippedTask, StopWorker
 from taskq.messages.child_marks import mark_in
+from taskq.messages.search import SearchPage
 from taskq.primitives.signatures import set_signature, signature_of
 from taskq.results import TaskState
 
@@ -84,8 +86,24 @@ async def _act(
     tally = Tally()
     if progress is not None:
         tally.on_page = lambda: progress(_result_of(tally))
-    await act(partial(self._client.call, timeout=timeout), command, tally)
+    if action is Action.REDRIVE:
+        await _redrive(self._client, command, tally, timeout)
+    else:
+        await act(partial(self._client.call, timeout=timeout), command, tally)
     return _result_of(tally)
+
+
+async def _redrive(core: Core, command: ActOnTasks, tally: Tally, timeout: Duration | None) -> None:
+    def add_searched(page: SearchPage) -> None:
+        tally.add(Acted(0, [], page.seen, None, 0))
+
+    def add_redriven(page: Acted) -> None:
+        if command.all_tasks:
+            page = page._replace(seen=0)  # The search has counted these tasks.
+        tally.add(page, is_filtered=command.all_tasks)
+
+    order = await order_of(core, command, timeout, add_searched)
+    await redrive_in_order(partial(core.call, timeout=timeout), order, add_redriven)
 
 
 def _result_of(tally: Tally) -> ActionResult:
@@ -158,6 +176,9 @@ class Actions:
         result = client.actions.cancel(queue="emails", tag="campaign:spring")
         print(result.done, "tasks were cancelled or asked to stop")
 
+    `redrive` returns the tasks to their queues oldest first. Of several with one unique key that
+    replaces or debounces, it takes only the newest.
+
     `redrive` skips a child whose workflow has handled its failure, or has run its undos. To redrive
     such a child anyway, pass `task_ids` without `state`.
     """
@@ -202,7 +223,7 @@ async def cancel(
 async def redrive(
     self: Core, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
 ) -> list[TaskqError | None]:
-    """Makes dead tasks ready again.
+    """Makes dead tasks ready again, in the same order as `actions.redrive`.
 
     - `task_ids`: the ids of the tasks.
     - `timeout`: the time limit for each page of tasks.
@@ -212,38 +233,42 @@ async def redrive(
     A child is refused if its workflow has run its undos or, from feature level 7 on, has handled
     its failure. To redrive such a child anyway, pass its id to `actions.redrive`.
     """
-    return await _for_each_dead(self, Action.REDRIVE, task_ids, timeout)
+    all_ids = [task_id_bytes(task_id) for task_id in task_ids]
+    command = selecting(Action.REDRIVE, all_ids, state=TaskState.DEAD)
+    order = await order_of(self, command, timeout)
+    errors = await _errors_of(partial(self.call, timeout=timeout), order.requests())
+    for task_id in order.outdated:
+        refusal = Refusal(ErrorCode.ALREADY_EXISTS.value, order.skip_of(task_id).message)
+        errors[task_id] = as_exception(refusal)
+    return list(map(errors.get, all_ids))
 
 
 async def delete_dead(
     self: Core, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
 ) -> list[TaskqError | None]:
     """Deletes dead tasks. The arguments and the result are as for `redrive`."""
-    return await _for_each_dead(self, Action.DELETE, task_ids, timeout)
-
-
-async def _for_each_dead(
-    core: Core, action: Action, task_ids: Iterable[TaskIdLike], timeout: Duration | None
-) -> list[TaskqError | None]:
-    """Acts on the tasks that are dead, and returns None or an exception for each id."""
-    send = partial(core.call, timeout=timeout)
     all_ids = [task_id_bytes(task_id) for task_id in task_ids]
-    answers: list[TaskqError | None] = []
-    for ids in batched(all_ids, ACT_COUNT_MAX, strict=False):
-        command = selecting(action, ids, state=TaskState.DEAD)
+    batches = batched(dict.fromkeys(all_ids), ACT_COUNT_MAX, strict=False)
+    commands = (selecting(Action.DELETE, ids, state=TaskState.DEAD) for ids in batches)
+    errors = await _errors_of(partial(self.call, timeout=timeout), commands)
+    return list(map(errors.get, all_ids))
+
+
+async def _errors_of(send: Send, commands: Iterable[ActOnTasks]) -> dict[bytes, TaskqError]:
+    """Sends requests with ids, and returns an exception for each task that was not acted on."""
+    errors: dict[bytes, TaskqError] = {}
+    for command in commands:
         try:
             page = await act_on_page(send, command)
         except QueueFull as error:  # The disk is full.
-            answers += [error] * len(ids)
+            errors |= dict.fromkeys(command.task_ids, error)
             continue
-        errors = {}
         for task in page.skipped:
             code = CODE_OF_REASON.get(task.reason, ErrorCode.WRONG_STATE.value)
             refusal = Refusal(code, await _message_of(send, task))
             refusal = doubted(refusal, unknown=page.repeated, command=command)
             errors[task.task_id] = as_exception(refusal)
-        answers += map(errors.get, ids)
-    return answers
+    return errors
 
 
 async def _message_of(send: Send, task: SkippedTask) -> str:

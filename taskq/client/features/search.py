@@ -132,7 +132,7 @@ class TaskCount:
     as_of: datetime
 
 
-def _with_page(before: TaskCount | None, page: SearchPage | CountPage, count: int) -> TaskCount:
+def with_page(before: TaskCount | None, page: SearchPage | CountPage, count: int) -> TaskCount:
     """Adds a page with `count` matches to the totals. `before` is None for the first page."""
     if before is None:
         as_of = datetime_of(page.wall_ms) or datetime.now(UTC)
@@ -191,7 +191,7 @@ async def search(
     while limit is None or limit > 0:
         count_max = PAGE_COUNT if limit is None else min(limit, PAGE_COUNT)
         page = await self.call(command._replace(limit=count_max), timeout)
-        so_far = _with_page(so_far, page, len(page.tasks))
+        so_far = with_page(so_far, page, len(page.tasks))
         if progress is not None:
             progress(so_far)
         for row in page.tasks:
@@ -218,7 +218,7 @@ async def count(
     so_far: TaskCount | None = None
     while True:
         page = await self.call(command, timeout)
-        so_far = _with_page(so_far, page, page.matched)
+        so_far = with_page(so_far, page, page.matched)
         if progress is not None:
             progress(so_far)
         if page.after is None:

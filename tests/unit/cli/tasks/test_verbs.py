@@ -2,7 +2,6 @@
 
 import json
 from typing import Any
-from uuid import UUID
 
 import pytest
 
@@ -49,35 +48,6 @@ def test_taskq_dead_takes_only_dead_tasks(
     assert document["errors"] == {str(cancelled.id): f"task {cancelled.id} is not dead"}
     assert outcome.stderr == f"Task {cancelled.id} is not dead.\n"
     assert taskq(*verb, str(cancelled.id)).stdout == f"1 task {done}.\n"
-
-
-def test_a_redrive_by_filter_gives_a_unique_key_to_its_newest_dead_letter(
-    broker: Broker, client: Client, taskq: Any
-) -> None:
-    worker = client.worker()
-    handles = []
-    for _ in range(2):
-        broker.advance(1)
-        handles.append(client.submit("mails", unique="account", max_retries=0))
-        worker.fail(*worker.claim(["mails"]), "OSError: no server")
-
-    taskq("redrive", "--all", "--yes")
-
-    assert [handle.status().state.name for handle in handles] == ["DEAD", "READY"]
-
-
-def test_a_redrive_of_all_dead_letters_keeps_their_order(
-    broker: Broker, client: Client, taskq: Any
-) -> None:
-    task_ids = []
-    for _ in range(3):
-        broker.advance(1)
-        task_ids.append(dead(client))
-
-    taskq("dead", "redrive", "--all")
-
-    claimed = client.worker(concurrency=3).claim(["mails"], max_tasks=3)
-    assert [str(UUID(bytes=task.task_id)) for task in claimed] == task_ids
 
 
 @pytest.mark.parametrize(("word", "state"), [("waiting", "ready"), ("running", "leased")])

@@ -10,6 +10,7 @@ import { own } from "./dom.js";
 import { MessageCounts } from "./message_counts.js";
 import { button } from "./pieces.js";
 import { Preview } from "./preview.js";
+import { listForRedrive } from "./redrive_order.js";
 import { formatExamined } from "./scan.js";
 import {
   capitalize,
@@ -71,6 +72,7 @@ const LISTED_STATE_COUNT_MAX = 4;
 // One request acts on at most this many selected tasks.
 const BATCH_COUNT_MAX = 200;
 
+const OUTDATED_REASON = "a newer task has the same unique key";
 const RUNNING_WARNING = " A running task is asked to stop, and may still run to completion.";
 const LOST_RESPONSE_NOTE =
   "An answer of the cluster was lost. " +
@@ -207,7 +209,8 @@ class FilterAction {
     this.action = action;
     this.filter = filter;
     this.isPurge = isPurge;
-    // The count of each state, and how far the action has come in it.
+    // The count of each state, and how far the action has come in it. A retry keeps the `ids` that
+    // remain, instead of a cursor.
     this.parts = states.map((state) => ({ state, count: 0, cursor: null, isDone: false }));
   }
 
@@ -239,6 +242,10 @@ class FilterAction {
         const { handledCount, expectedCount } = outcome;
         const status = `${formatCount(handledCount)} of ${formatCount(expectedCount)} done.`;
         report(status, handledCount, expectedCount);
+        if (action === "redrive") {
+          await this.#redriveBatch(part, filter, { report, isStopped });
+          continue;
+        }
         const body = { action, filter, as_of: this.#countedAt, after: part.cursor };
         const response = await outcome.record(sendAction("tasks", body));
         part.cursor = response.after;
@@ -246,6 +253,23 @@ class FilterAction {
       }
     }
     return outcome.message({ wasStopped: false });
+  }
+
+  // Retries the oldest tasks that remain. The first call only lists the tasks.
+  async #redriveBatch(part, filter, controls) {
+    const asOf = this.#countedAt;
+    if (part.ids) {
+      const ids = part.ids.slice(0, BATCH_COUNT_MAX);
+      const body = { action: "redrive", task_ids: ids, state: part.state, as_of: asOf };
+      await this.#outcome.record(sendAction("tasks", body));
+      part.ids.splice(0, BATCH_COUNT_MAX);
+    } else {
+      const listed = await listForRedrive(filter, asOf, part.count, controls);
+      if (!listed) return;
+      part.ids = listed.ids;
+      if (listed.outdatedCount > 0) this.#outcome.addSkipped(OUTDATED_REASON, listed.outdatedCount);
+    }
+    part.isDone = part.ids.length === 0;
   }
 
   async #count(part, { report, isStopped }) {
@@ -368,10 +392,12 @@ class Outcome {
     if (repeated) this.#hasLostResponse = true;
     this.changedCount += done - asked;
     this.askedToStopCount += asked;
-    for (const [reason, count] of skipped) {
-      const earlierCount = this.skippedByReason.get(reason) ?? 0;
-      this.skippedByReason.set(reason, earlierCount + count);
-    }
+    for (const [reason, count] of skipped) this.addSkipped(reason, count);
+  }
+
+  addSkipped(reason, count) {
+    const earlierCount = this.skippedByReason.get(reason) ?? 0;
+    this.skippedByReason.set(reason, earlierCount + count);
   }
 
   #summary() {
