@@ -1,7 +1,6 @@
 """How a run names, replays and retries its steps.
 
 - `names`, `digests`: give each step a unique name, and describe its arguments.
-- `opaque`: finds calls that differ only in objects which a digest leaves out.
 - `replay`: the steps that this run has reached.
 - `handlers`: stops a run that would skip the steps of an `except` or `finally` block.
 - `attempts`: the calls of a step's function, and its retries.

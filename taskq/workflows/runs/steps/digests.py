@@ -37,13 +37,6 @@ _SCALARS = _DESCRIBED_BY_REPR | {int, str}
 # A class counts as mutable if it is unhashable, or is hashed by identity.
 _MUTABLE_HASHES: tuple[object, ...] = None, object.__hash__
 _PRINTABLE = UUID, Decimal, date, time, timedelta, PurePath
-# The attributes that mark a dataclass, and a model of Pydantic, attrs or msgspec.
-_MODEL_MARKS = (
-    "__dataclass_fields__",
-    "__pydantic_validator__",
-    "__attrs_attrs__",
-    "__struct_fields__",
-)
 
 
 def describe_call(function: object, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
@@ -54,9 +47,7 @@ def describe_call(function: object, args: Sequence[object], kwargs: Mapping[str,
     if isinstance(function, partial):
         keywords = {**function.keywords, **kwargs}
         return describe_call(function.func, [*function.args, *args], keywords)
-    # Mutable bound values are left out. The step may change them, and a replay would not.
-    bound = [item for item in bound_values(function) if type(item).__hash__ not in _MUTABLE_HASHES]
-    parts = [_describe_argument(value) for value in (*bound, *args)]
+    parts = [_describe_argument(value) for value in (*_bound_values(function), *args)]
     if kwargs:
         parts += [f"{name}={_describe_argument(kwargs[name])}" for name in sorted(kwargs)]
     return ",".join(parts).encode("utf-8", "replace")
@@ -121,8 +112,11 @@ class StepCalls:
         return description
 
 
-def bound_values(function: object) -> list[object]:
-    """Returns the values bound to a function: `user` in `lambda: pay(user)` or in `user.pay`."""
+def _bound_values(function: object) -> list[object]:
+    """Returns the values bound to a function: `user` in `lambda: pay(user)` or in `user.pay`.
+
+    Mutable values are left out. The step may change them, and a replay would not repeat that.
+    """
     values: list[object] = []
     if type(function) is MethodType:
         values.append(function.__self__)
@@ -131,25 +125,7 @@ def bound_values(function: object) -> list[object]:
         for cell in function.__closure__ or ():
             with suppress(ValueError):  # The variable has no value yet.
                 values.append(cell.cell_contents)
-    return values
-
-
-def members_of(value: Any) -> Sequence[object] | None:
-    """Returns the values inside plain data that a description covers. None for any other object."""
-    kind = type(value)
-    if kind in _SCALARS or issubclass(kind, (str, bytes, Enum, set, frozenset, *_PRINTABLE)):
-        return ()
-    try:
-        if issubclass(kind, list | tuple):
-            return list(value[: 1 if kind is list else _ITEM_COUNT_MAX])
-        if issubclass(kind, dict):
-            return list(islice(value.values(), _MEMBER_COUNT_MAX))
-        is_model = any(hasattr(kind, mark) for mark in _MODEL_MARKS)
-        return list(_fields_of(value).values()) if is_model else None
-    except SoftTimeout:
-        raise
-    except Exception:  # noqa: BLE001 - a lazy object may be readable only inside the step
-        return ()
+    return [value for value in values if type(value).__hash__ not in _MUTABLE_HASHES]
 
 
 def _describe_argument(value: object) -> str:
