@@ -10,7 +10,8 @@ it should shrink. Submits therefore wait here, where the workers' commands pass 
   task for every two that are claimed and ended. So the backlog shrinks, and the cluster regains its
   full speed.
 
-Producers cannot starve. Either the workers' commands earn credit, or the leader is not pressed.
+Producers cannot starve, and the cluster does not idle for long while they wait. Either the workers'
+commands earn credit, or the workers are silent, and a submit needs none.
 
 The commands of a connection keep their order. Submits on a worker's own connection therefore never
 wait, because its outcomes would have to wait behind them. They use neither window nor credit.
@@ -19,6 +20,7 @@ wait, because its outcomes would have to wait behind them. They use neither wind
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from cluster.replication.rounds.congestion import STANDING_SECS, Congestion
@@ -46,7 +48,9 @@ CREDIT_MAX: Final = BATCH_COUNT_MAX * SUBMIT_COST
 PASSING_SHARE: Final = 4
 PASSING_CREDIT_MAX: Final = 64 * SUBMIT_COST
 
-_RECHECK_SECS: Final = 0.01  # how often waiting submits are looked at, apart from commits
+# Workers that the cluster limits send their next commands within this time after an answer. Waiting
+# submits are looked at this often, apart from commits.
+SILENCE_SECS: Final = 0.01
 _SUBMITS: Final = frozenset({SubmitTask, SubmitTasks, Enqueue})
 _WORK: Final = frozenset({row.shape for row in MESSAGES.values() if row.role is Role.WORKER})
 
@@ -68,6 +72,7 @@ class SubmitQueue:
         self._submit_weight = 0  # the part of the window that is in use
         self._exempt_ids: set[int] = set()  # the ids of the unanswered submits outside the window
         self._work_weight = 0  # the weight of the workers' unanswered commands
+        self._work_answered_at = -inf  # when a worker's command was last answered
         self._congestion = Congestion()
         self._credit = 0  # negative after submits that cost more than there was
         self._passing_credit = PASSING_CREDIT_MAX
@@ -142,6 +147,8 @@ class SubmitQueue:
                 work_weight += weigh(command)
         self._submit_weight -= submit_weight
         self._work_weight -= work_weight
+        if work_weight:
+            self._work_answered_at = self._congestion.applied_at
         self._credit = min(self._credit + work_weight, CREDIT_MAX)
         earned = max((work_weight + submit_weight) // PASSING_SHARE, 1)
         self._passing_credit = min(self._passing_credit + earned, PASSING_CREDIT_MAX)
@@ -165,12 +172,13 @@ class SubmitQueue:
         if calm_secs >= STANDING_SECS or self._backlog_weight() < BACKLOG_WEIGHT:
             return self._submit_weight < WINDOW
         # While a queue builds up or fades, a whole window of submits would make it stand.
-        return calm_secs >= 0 and self._submit_weight < PRESSED_WINDOW
+        are_workers_silent = not self._work_weight and now - self._work_answered_at >= SILENCE_SECS
+        return (calm_secs >= 0 or are_workers_silent) and self._submit_weight < PRESSED_WINDOW
 
     def _set_timer(self) -> None:
         """Makes sure that the waiting submits proceed if the workers send nothing more."""
         if self._timer is None:
-            self._timer = self._loop.call_later(_RECHECK_SECS, self._on_timer)
+            self._timer = self._loop.call_later(SILENCE_SECS, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None

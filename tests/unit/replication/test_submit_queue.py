@@ -6,7 +6,12 @@ from typing import NamedTuple
 import pytest
 
 from cluster.replication.rounds.congestion import STANDING_SECS
-from cluster.replication.rounds.submit_queue import BACKLOG_WEIGHT, WINDOW, SubmitQueue
+from cluster.replication.rounds.submit_queue import (
+    BACKLOG_WEIGHT,
+    SILENCE_SECS,
+    WINDOW,
+    SubmitQueue,
+)
 from taskq.commands import Ack, CancelTask, ClaimTask, Heartbeat, SubmitTask, SubmitTasks
 from taskq.errors import Refusal
 from taskq.limits import MIB
@@ -146,9 +151,18 @@ def test_waiting_submits_proceed_when_the_workers_fall_silent(leader):
     leader.flood(batch(1_000), 2)
     leader.apply()
     assert leader.log == []
-    leader.loop.now += STANDING_SECS
+    leader.loop.now += SILENCE_SECS
     leader.loop.settle()
     assert len(leader.log) == 1
+
+
+def test_submits_need_no_credit_while_the_workers_stay_silent(leader):
+    leader.press()
+    leader.flood(batch(1_000), 4)
+    leader.apply(SILENCE_SECS)
+    for _ in range(3):
+        leader.apply(QUICK_SECS)
+    assert leader.submitted_count == 4_000
 
 
 def test_an_occasional_single_submit_passes_the_waiting_batches(leader):
