@@ -16,7 +16,6 @@ from click.testing import CliRunner, Result
 from taskq.cli import command
 from taskq.cli.main import cli
 from taskq.cli.members import survey
-from taskq.cli.tasks import listed_arguments
 from taskq.client import Client
 from taskq.errors import ErrorCode, NotFound
 from taskq.testing import Broker
@@ -99,7 +98,6 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> type[FakeClient]:
     client_class.answers["call"] = NotFound(ErrorCode.NOT_FOUND, "not found")
     monkeypatch.setattr(command, "Client", client_class)
     monkeypatch.setattr(survey, "ask_all", lambda *_: {})
-    monkeypatch.setattr(listed_arguments, "arguments_of", lambda _, ids, __: [None] * len(ids))
     return client_class
 
 

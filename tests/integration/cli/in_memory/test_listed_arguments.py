@@ -64,3 +64,14 @@ def test_a_task_that_was_deleted_meanwhile_shifts_no_arguments(client: Client) -
     client.actions.delete([views[3].task_id])
     completed = listed_arguments.with_arguments(client, views, args=True)
     assert [task.payload for task in completed[3:6]] == [None, b"kept", b"0"]
+
+
+@pytest.mark.parametrize("options", [[], ["--json"]])
+def test_control_characters_do_not_reach_the_terminal(broker, taskq, options):
+    broker.client().submit("q", "clear\x1b[2J\x9b2J".encode())
+
+    output = taskq("tasks", *options).stdout
+
+    assert "clear" in output
+    assert "\x1b" not in output
+    assert "\x9b" not in output

@@ -37,12 +37,12 @@ def evil_status() -> Any:
 
 @pytest.mark.parametrize(
     "arguments",
-    [["status", str(ID)], ["dead", "show", str(ID)], ["dead", "list"], ["tasks"], ["workers"]],
+    [["status", str(ID)], ["dead", "show", str(ID)], ["dead", "list"], ["workers"]],
     ids=" ".join,
 )
 @pytest.mark.parametrize("as_json", [False, True])
 def test_answers(arguments: list[str], as_json: bool, fake: Any, taskq: Any) -> None:
-    fake.answers |= {"status": evil_status(), "dead": [evil_status()], "tasks": [evil_status()]}
+    fake.answers |= {"status": evil_status(), "dead": [evil_status()]}
     fake.answers["workers"] = [dataclasses.replace(workers()[0], name=EVIL)]
     if arguments == ["workers"]:  # It asks for the queues of its key.
         fake.answers["call"] = SimpleNamespace(queues="")
