@@ -1,4 +1,4 @@
-"""examples/nodejs: a client that was written from docs/reference/protocol.md, against real nodes."""
+"""examples/nodejs: a client that was written from the protocol's page, against real nodes."""
 
 import shutil
 import subprocess

@@ -448,13 +448,13 @@ def test_nothing_is_written(shop: Shop) -> None:
         go.send(child)
 
     def in_a_thread() -> None:
-        thread = threading.Thread(target=submit_or_not)
+        thread = threading.Thread(target=cancel_or_not)
         thread.start()
         thread.join()
 
-    def submit_or_not() -> None:
+    def cancel_or_not() -> None:
         with suppress(library.TaskqError):
-            shop.pack.submit()
+            shop.app.client.cancel(handle.id)
 
     go.send(handle := shop.begin(cancels))
     assert shop.problems() == []
@@ -463,6 +463,22 @@ def test_nothing_is_written(shop: Shop) -> None:
     shop.deploy(lambda: shop.app.client.steps.signal(handle.id, "go"))
     assert shop.problems() == ["unchecked"]
     assert Channel.guard is None
+
+
+def test_a_submit_in_a_thread_is_found(shop):
+    def in_a_thread():
+        thread = threading.Thread(target=submit)
+        thread.start()
+        thread.join()
+
+    def submit():
+        with suppress(RuntimeError):
+            shop.pack.submit()
+
+    shop.begin(go.wait)
+    shop.deploy(in_a_thread)
+
+    assert shop.problems() == ["dies"]
 
 
 def test_code_that_waits_outside_a_step_is_given_up(

@@ -1,8 +1,12 @@
 """One query judges each task that was submitted by name by the function of its queue and name."""
 
+import pytest
+
 from taskq.limits import MARK_HEADER
 from taskq.machine.reads.hiding import Hiding
 from taskq.machine.store.task import Task
+
+pytestmark = pytest.mark.pure  # Compiled code accepts no stand-in for the state.
 
 
 class Catalogue:
