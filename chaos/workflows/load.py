@@ -5,6 +5,7 @@ import itertools
 import json
 import random
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from typing import Any
 
 from chaos.workflows import programs
@@ -41,9 +42,19 @@ OUTCOMES = {TaskState.COMPLETED: "ok", TaskState.DEAD: "failed", TaskState.CANCE
 class Load:
     """`produce`, `produce_with_options`, `operate` and any number of `work` run side by side, each
     with its own client. After `stop` they end once all workflows have ended and are judged. Unless
-    they `are_kept`, retention may have removed some by then."""
+    they `are_kept`, retention may have removed some by then. `marks_children` tells whether the
+    cluster's feature level marks the children whose failure was handled."""
 
-    def __init__(self, account: Account, chance: random.Random, *, are_kept: bool = True) -> None:
+    def __init__(
+        self,
+        account: Account,
+        chance: random.Random,
+        *,
+        are_kept: bool = True,
+        marks_children: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._marks_children = marks_children
+        self._before_marks: set[str] = set()  # the labels of roots that began below that level
         self._account, self._are_kept = account, are_kept
         self._cancelled: set[bytes] = set()
         self._app = make_app(account, chance)
@@ -72,6 +83,7 @@ class Load:
         self._producer_count += 1
         while self._goes_on:
             name, label, block = programs.draw(chance, f"w{len(self._roots)}")
+            self._note_level(label)
             task_id, payload = chance.randbytes(16), json.dumps({"args": [label, block, []]})
             self._roots[task_id] = label
             task = SubmitTask(task_id, QUEUE, name, payload.encode(), max_retries=RETRIES)
@@ -85,6 +97,7 @@ class Load:
         numbers = itertools.count()
         while self._goes_on:
             name, label, block = programs.draw(chance, f"t{next(numbers)}", leaf=SINGLE_RUN_LEAF)
+            self._note_level(label)
             payload = json.dumps({"args": [label, block, []]}).encode()
             timeout_ms = chance.choice(TOTAL_TIMEOUTS_MS)
             task_id = chance.randbytes(16)
@@ -99,6 +112,10 @@ class Load:
                 await self._watch_timeout(ask, task_id, before.elapsed_ms + timeout_ms)
             await asyncio.sleep(chance.uniform(0, 4 * SUBMIT_SECS))
         self._producer_count -= 1
+
+    def _note_level(self, label: str) -> None:
+        if not self._marks_children():
+            self._before_marks.add(label)
 
     async def _watch_timeout(self, ask: Ask, task_id: bytes, earliest_ms: int) -> None:
         """Checks that a total timeout does not run out before `earliest_ms` of cluster time."""
@@ -280,6 +297,8 @@ class Load:
                 if owner not in ever_received:
                     found.append(f"mark: nobody has received the error of {step.name}")
             elif view.state == TaskState.COMPLETED and owner in run.failed_children:
+                if _is_below(run.label, self._before_marks):
+                    continue
                 # A redrive clears the mark. A child that was replaced or has timed out needs none.
                 is_redriven = any(_is_below(label, {run.label}) for label in self._redriven)
                 is_replaced = child.reason.endswith(REPLACED)

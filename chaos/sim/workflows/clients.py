@@ -21,6 +21,7 @@ from chaos.workflows.programs import QUEUE
 from chaos.workflows.worker import Ask, Life
 from taskq.commands import PutQueue, QueryStatus, SubmitTask
 from taskq.errors import ErrorCode, Refusal, as_exception
+from taskq.levels import HANDLED_CHILDREN
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.machine import Machine
 from taskq.machine.output import ring
@@ -86,7 +87,11 @@ class WorkflowActors(Crowd):
         super().__init__(world, make_caller)
         self._machine = machine
         self._sleepers = Sleepers(world)
-        self._load = Load(Account(world.violate, world.note), world.generator("workflows"))
+        self._load = Load(
+            Account(world.violate, world.note),
+            world.generator("workflows"),
+            marks_children=lambda: machine.runs(HANDLED_CHILDREN),
+        )
         self._output = OutputLoad(world.violate, world.note)
         self._carts = CartLoad(world.violate, world.note)
 
