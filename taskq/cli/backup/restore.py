@@ -29,16 +29,18 @@ from taskq.cli.terminal.quantity import count_text, counted
 if TYPE_CHECKING:
     from cluster.replication.links.group_settings import GroupSettings
 
-
-@click.command("restore", cls=Command)
-@click.argument("file")
-@click.option(
+new_folder_option = click.option(
     "--data-dir",
     required=True,
     metavar="DIR",
     type=click.Path(path_type=Path),
     help="The new data folder. It must be empty or not exist.",
 )
+
+
+@click.command("restore", cls=Command)
+@click.argument("file")
+@new_folder_option
 @click.option(
     "--node-id", default="node1", show_default=True, help="The node's raft.node_id.", metavar="ID"
 )

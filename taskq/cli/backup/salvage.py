@@ -15,7 +15,7 @@ import click
 from taskq.backup.lost_tasks import LostTaskSearch, Selection
 from taskq.cli import exits
 from taskq.cli.backup.files import opened, size_progress
-from taskq.cli.backup.restore import discarded_on_failure
+from taskq.cli.backup.restore import discarded_on_failure, new_folder_option
 from taskq.cli.command import Command, Failure, pass_client
 from taskq.cli.local.processes.process import require_broker
 from taskq.cli.terminal.output import note, print_answer
@@ -37,13 +37,7 @@ from taskq.results import TaskView
     metavar="QUEUE",
     help="A queue that has lost tasks. Repeat the option for several.",
 )
-@click.option(
-    "--data-dir",
-    required=True,
-    metavar="DIR",
-    type=click.Path(path_type=Path),
-    help="The new data folder. It must be empty or not exist.",
-)
+@new_folder_option
 @click.option(
     "--include-missing",
     is_flag=True,
